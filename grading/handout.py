@@ -20,8 +20,11 @@ sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
 from ovid_grader.commands import handout_contents, handout_version, lab_choice
 from ovid_grader.commands.handout_contents import Contents
 from ovid_grader.commands.lab_choice import CHATROOM
+from ovid_grader.lab import system_lab
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.graded_lab import GradedLab
+from ovid_grader.lab.suite_listing import Listing
+from ovid_grader.report.progress import Progress
 from ovid_master import VERSION
 from ovid_master.script import handout_file, labs
 from ovid_master.script.lab_file import LabMistake
@@ -69,7 +72,7 @@ def init(folder: Path, name: str | None, language: str | None, is_whole: bool) -
             )
     if name not in (CHATROOM, *others) and not os.path.isdir(name):
         raise UsageError(f"--lab {name}: there is no such lab or folder; `ovid lab list` lists the labs")
-    lab = lab_choice.find_lab(name)
+    lab = lab_choice.find_lab(name, lister=system_lab.no_listing if is_whole else _list_tests)
     contents = handout_contents.whole(lab, language) if is_whole else handout_contents.handout(lab, language)
     for each in sorted(contents.optional):
         if os.path.lexists(folder / each):
@@ -116,6 +119,12 @@ def refresh(folder: Path, name: str | None) -> list[str]:
     return [*lines, f"The handout has the assignment and the tests of ovid {VERSION}."]
 
 
+def _list_tests(lab: system_lab.SystemLab) -> Listing | None:
+    from ovid_grader.commands import lab_listing, options
+
+    return lab_listing.find(lab, options.make_parser().parse_args([]), Progress())
+
+
 def _lab_of(folder: Path, name: str | None) -> GradedLab:
     """The lab of a handout. A teacher's own lab has to be named."""
     handout = handout_file.find(folder)
@@ -133,7 +142,7 @@ def _lab_of(folder: Path, name: str | None) -> GradedLab:
         raise UsageError(
             f"{handout.lab} is your teacher's own lab: ask for a new handout. Teachers add --lab DIR"
         )
-    lab = lab_choice.find_lab(name) if name else lab_choice.included_lab(handout)
+    lab = lab_choice.find_lab(name, lister=_list_tests) if name else lab_choice.included_lab(handout)
     if lab.name() != handout.lab:
         raise UsageError(f"{folder} is a handout of {handout.lab}, not of {lab.name()}")
     return lab

@@ -1,9 +1,9 @@
 //! The host of one server or client: its files, which survive its restarts, and its view of the machine's.
 //!
-//! A host can write only to its own view of the user's folder, to /tmp and to /dev/shm. The machine's
-//! temporary folders are hidden, except for the programs in them that the system needs. A container has a
-//! [`root`] of its own instead. A host with an [`Inheritance`](crate::Inheritance) has the user's folder at
-//! its real path, in one of several trees that it copies on writing.
+//! A host can write only to its own view of the user's folder, to /tmp and to /dev/shm. The first two are one
+//! file system. The machine's temporary folders are hidden, except for the programs in them that the system
+//! needs. A container has a [`root`] of its own instead. A host with an [`Inheritance`](crate::Inheritance)
+//! has the user's folder at its real path, in one of several trees that it copies on writing.
 
 mod root;
 
@@ -31,6 +31,8 @@ pub(crate) struct Surroundings {
     /// The user's folder.
     source: PathBuf,
     image: Image,
+    /// Whether a host's folder also appears at the path of `source`.
+    has_alias: bool,
     /// Those of the inheritance, if there is one.
     trees: Option<Vec<(PathBuf, Image)>>,
     /// The parent of the hosts' own folders.
@@ -50,6 +52,8 @@ pub struct Machine {
     /// The nominal path by which the engine knows the host's files.
     disk: PathBuf,
     host: Host,
+    /// Those of its mounts that it has inherited.
+    trees: Vec<Mount>,
     pub container: Option<Arc<Container>>,
 }
 
@@ -74,7 +78,7 @@ impl Surroundings {
             fs::write(&real, text)?;
             resolver.push(Mount::new(Path::new("/etc").join(name), real, false));
         }
-        let Folders { source, image, inheritance, .. } = blueprint.folders();
+        let Folders { source, image, inheritance, has_alias, .. } = blueprint.folders();
         let mut environment = blueprint.folders().variables();
         let mut needed = needed_temporary(&environment);
         needed.extend(blueprint.texts().flat_map(temporary_paths).filter(|path| is_program(path)));
@@ -86,6 +90,7 @@ impl Surroundings {
         Ok(Self {
             source: source.clone(),
             image: image.clone(),
+            has_alias: *has_alias && source != Path::new(FOLDER),
             trees: inheritance.as_ref().map(|it| it.trees.clone()),
             homes: folder.join("hosts"),
             shown: shown.collect(),
@@ -114,9 +119,10 @@ impl Machine {
         host.mounts = [("/", false), ("/dev", true), ("/proc", true)]
             .map(|(path, writes)| Mount::new(path, path, writes))
             .into();
-        let mut machine = Self { disk: home.join("files"), home, host, container: None };
+        let mut machine = Self { disk: home.join("files"), home, host, trees: Vec::new(), container: None };
         let mut folder = Mount::new(FOLDER, machine.folder(), true);
         folder.image = Some(own.map_or(&surroundings.image, |own| &own.image).clone());
+        folder.is_joined = surroundings.trees.is_none();
         let mut folder = Some(folder);
         if let Some(trees) = &surroundings.trees {
             assert!(own.is_none(), "the trees would show what is hidden from the servers");
@@ -126,15 +132,22 @@ impl Machine {
                 (machine.disk, folder) = (machine.real(&surroundings.source).iter().collect(), None);
             }
         } else {
-            let temporary =
-                temporary_folders().map(|(path, own)| Mount::new(path, machine.home.join(own), true));
-            machine.host.mounts.extend(temporary);
+            for (path, own) in temporary_folders() {
+                let mut mount = Mount::new(path, machine.home.join(own), true);
+                mount.is_joined = mount.real == machine.temporary_folder();
+                machine.host.mounts.push(mount);
+            }
         }
         let hidden = own.map_or(&[][..], |own| &own.hidden);
         let shown =
             surroundings.shown.iter().filter(|it| !hidden.iter().any(|path| it.real.starts_with(path)));
         for mount in shown.chain(&surroundings.resolver).cloned().chain(folder) {
             machine.show(mount)?;
+        }
+        if surroundings.has_alias {
+            let mut alias = Mount::new(&surroundings.source, machine.folder(), true);
+            alias.is_joined = true;
+            machine.show(alias)?;
         }
         for path in hidden {
             machine.hide(path)?;
@@ -182,7 +195,7 @@ impl Machine {
         if self.container.is_some() {
             return vec!["/".into()];
         }
-        let trees = self.trees().filter(|it| !["/tmp", "/dev/shm"].map(Path::new).contains(&&*it.shown));
+        let trees = self.trees.iter().filter(|it| !["/tmp", "/dev/shm"].map(Path::new).contains(&&*it.shown));
         [self.folder(), self.temporary_folder()].into_iter().chain(trees.map(|it| it.real.clone())).collect()
     }
 
@@ -195,7 +208,7 @@ impl Machine {
     pub(crate) fn shown(&self, real: &Path) -> PathBuf {
         let temporary = self.temporary_folder();
         let fixed = [(&self.disk, Path::new(FOLDER)), (&temporary, Path::new("/tmp"))];
-        let mut own = self.trees().map(|it| (&it.real, &*it.shown)).chain(fixed);
+        let mut own = self.trees.iter().map(|it| (&it.real, &*it.shown)).chain(fixed);
         let shown = own.find_map(|(folder, shown)| Some(shown.join(real.strip_prefix(folder).ok()?)));
         shown.unwrap_or_else(|| real.to_owned())
     }
@@ -304,12 +317,9 @@ impl Machine {
             let mut mount =
                 Mount::new(top, parent.iter().chain(top.iter().skip(1)).collect::<PathBuf>(), true);
             (mount.image, mount.is_joined) = (Some(image.clone()), true);
+            self.trees.push(mount.clone());
             self.host.mounts.push(mount);
         }
-    }
-
-    fn trees(&self) -> impl Iterator<Item = &Mount> {
-        self.host.mounts.iter().filter(|mount| mount.is_joined)
     }
 
     /// Adds a mount, and makes its path appear in the listings of the folders above it.

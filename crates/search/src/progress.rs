@@ -9,6 +9,8 @@ use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_engine::Engine;
 
+use crate::process::{is_time_up, note_last_position};
+
 /// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
 pub(crate) struct ProgressLog {
     next: Mutex<Instant>,
@@ -43,12 +45,21 @@ pub struct Pace {
     pub(crate) seed: u64,
     pub(crate) began: Instant,
     pub(crate) has_explained: Arc<AtomicBool>,
+    pub(crate) stop: Arc<AtomicBool>,
 }
 
 impl Pace {
     /// Call this between two steps. `name` gives those of the hosts. The run is not affected.
     pub fn check(&self, engine: &mut Engine, name: impl Fn(u32) -> String) {
         let (reached, took) = (engine.now().since(Time::ZERO), real_now() - self.began);
+        if is_time_up() && !self.stop.load(Ordering::Relaxed) {
+            let heading =
+                format!("Seed {} had reached {:.1} virtual seconds.", self.seed, reached.as_secs_f64());
+            note_last_position([vec![heading], engine.describe_busiest(name)].concat().join("\n"));
+            // This kills a thread that computes, so it must come after the stacks.
+            self.stop.store(true, Ordering::Relaxed);
+            return;
+        }
         if took < LOG_INTERVAL || took <= reached * 4 || self.has_explained.swap(true, Ordering::Relaxed) {
             return;
         }

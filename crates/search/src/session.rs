@@ -243,7 +243,13 @@ impl<'a, S: Subject> Session<'a, S> {
         };
         let has_explained = Arc::clone(&self.has_explained_pace);
         // A person's time at a debugger is no slowness.
-        let pace = visit.is_none().then(|| Pace { bar: bar.clone(), seed, began, has_explained });
+        let pace = visit.is_none().then(|| Pace {
+            bar: bar.clone(),
+            seed,
+            began,
+            has_explained,
+            stop: Arc::clone(self.stop),
+        });
         let logs_calls = matches!(mode, Mode::Logged) || self.settings.logs_calls;
         let has_successors = matches!(mode, Mode::Shared) && !logs_calls;
         let mut attempt = |has_successors| {

@@ -94,6 +94,26 @@ pub(crate) fn read(output: &str, names_packages: bool) -> Reading {
     all
 }
 
+/// Reads the output of `-list`. Examples, benchmarks and fuzz targets are left out.
+pub(crate) fn read_list(output: &str) -> Reading {
+    let mut packages = vec![("", Reading { has_ended: true, ..Reading::default() })];
+    for line in output.lines() {
+        let (name, package) = packages.last_mut().expect("it is never empty");
+        if line.starts_with("Test") && line.chars().all(|it| it.is_alphanumeric() || it == '_') {
+            package.list(line);
+        } else if let Some(summary) = line.strip_prefix("ok  \t") {
+            *name = summary.split_whitespace().next().unwrap_or_default();
+            packages.push(("", Reading::default()));
+        }
+    }
+    let has_several = packages.len() > 2;
+    let mut all = Reading::default();
+    for (name, package) in packages {
+        all.append(&if has_several { format!("{name}.") } else { String::new() }, package);
+    }
+    all
+}
+
 impl<'a> Package<'a> {
     fn take_marked(&mut self, line: &'a str) {
         let mut pieces = line.split(MARK);

@@ -2,9 +2,9 @@
 //!
 //! Before the first seed, its command becomes a list of [`Part`]s by [`preparation`]: a known [`runner`] is
 //! told to report every test, and compiling happens once. A part that has ended gives a [`Reading`], from the
-//! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML or from
-//! [`tap`]. Its [`timeline`] says what may have made a test fail. [`Progress`] judges the readings of one
-//! seed, and [`totals`] each test over all seeds.
+//! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML, from [`tap`]
+//! or from a script's [`verdicts`]. Its [`timeline`] says what may have made a test fail. [`Progress`] judges
+//! the readings of one seed, and [`totals`] each test over all seeds.
 //!
 //! This crate does not depend on a cluster. The caller runs each part and provides its [`Outputs`].
 //!
@@ -25,6 +25,7 @@ mod runner;
 mod tap;
 mod timeline;
 pub mod totals;
+mod verdicts;
 
 use std::path::PathBuf;
 
@@ -34,11 +35,12 @@ use regex_lite::Regex;
 pub use self::part::{Installation, Outputs, Part, is_report, is_runner_report};
 pub use self::preparation::{BuildFailure, build};
 pub use self::progress::Progress;
-pub use self::reading::{Failure, FirstFailure, Mark, Outcome, Reading, TestResult, failed_tests};
-pub use self::runner::ends_with_runner;
+pub use self::reading::{Failure, FirstFailure, Grading, Mark, Outcome, Reading, TestResult, failed_tests};
+pub use self::runner::{ends_with_known_runner, ends_with_runner};
 pub use self::timeline::{Difference, DifferenceKind};
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they follow from flags")]
 pub struct Suite {
     pub command: Option<Command>,
     /// Where the command writes `JUnit` XML.
@@ -47,6 +49,8 @@ pub struct Suite {
     pub cases: Vec<(String, Command)>,
     /// What the output of a case must match.
     pub pass: Option<Regex>,
+    /// Finds the results in the lines that the command prints; see [`verdicts`].
+    pub verdicts: Option<Regex>,
     /// Without phases, it runs once under the faults and must pass.
     pub phases: Vec<Phase>,
     /// Whether it is a `once` command, which need not report tests and never runs outside virtual time.
@@ -56,6 +60,8 @@ pub struct Suite {
     pub is_bare: bool,
     /// Whether it earns points, so that a silent test binary may be an early exit of a wrong upload.
     pub is_graded: bool,
+    /// Whether the runners that can name their tests without running them only do that. Cases are left out.
+    pub only_lists: bool,
     /// The names after `--test`.
     pub chosen: Vec<String>,
     /// Set when it has been built.

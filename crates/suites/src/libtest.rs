@@ -26,6 +26,20 @@ pub(crate) fn read(output: &str, list: &str, is_serial: bool) -> Reading {
     all
 }
 
+/// `all` is the output of `--list`, and `ignored` that with `--ignored` too.
+pub(crate) fn read_list(all: &str, ignored: &str) -> Reading {
+    let ignored: SortedSet<_> = ignored.lines().collect();
+    let mut reading = Reading { has_ended: true, ..Reading::default() };
+    for line in all.lines() {
+        match line.strip_suffix(": test") {
+            Some(name) if ignored.contains(line) => reading.add(name, Outcome::Skipped, "ignored"),
+            Some(name) => reading.list(name),
+            None => {}
+        }
+    }
+    reading
+}
+
 /// Whether a binary has Rust's own runner, which a target with `harness = false` lacks.
 pub(crate) fn is_in(binary: &[u8]) -> bool {
     memchr::memmem::find(binary, b"RUST_TEST_NOCAPTURE").is_some()

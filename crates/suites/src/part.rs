@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::reading::{Distinct, Failure, Outcome, Reading, TestResult};
 use crate::runner::{self, Format};
-use crate::{FOLDER, Suite, ctest, go, junit, libtest, reporters, tap};
+use crate::{FOLDER, Suite, ctest, go, junit, libtest, reporters, tap, verdicts};
 
 /// One command of a suite.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct Part {
     pub(crate) title: String,
     pub(crate) source: Source,
     /// The formats in which its runners may report. A case and a part with `results` use them only to notice
-    /// an early exit.
+    /// an early exit, or in a grade, that no test has passed.
     pub(crate) formats: Vec<Format>,
     pub(crate) silence: Silence,
     /// Goes in front of the names of its tests.
@@ -93,7 +93,7 @@ impl Installation {
             let all = reporters::FILES.into_iter().chain(own);
             files.extend(all.map(|(name, text)| (name.into(), text.into(), 0o666)));
         }
-        if self.formats.contains(&Format::Libtest) {
+        if self.formats.contains(&Format::Libtest) || self.formats.contains(&Format::LibtestList) {
             files.push((libtest::LIST.into(), Vec::new(), 0o666));
         }
         if self.has_runner_reports() {
@@ -166,7 +166,7 @@ impl Part {
             }
             Source::Case(name) => {
                 let printed = [output, outputs.standard_error()?];
-                let test = judge_case(name, suite, ending, &printed, reading.is_cut_short);
+                let test = self.judge_case(name, suite, ending, &printed, &reading);
                 reading = Reading { tests: vec![test], ..Reading::default() };
             }
         }
@@ -182,6 +182,9 @@ impl Part {
             );
             reading.tests.push(TestResult::new(name, Outcome::Failed, message));
         }
+        // A runner that only lists has no failures to explain another status.
+        reading.may_lack_tests |=
+            suite.only_lists && !matches!(ending.code, Some(0 | NO_TESTS)) && !reading.has_failure();
         let mut distinct = Distinct::default();
         distinct.add(reading.tests);
         reading.tests = distinct.tests;
@@ -212,6 +215,8 @@ impl Part {
                 Format::Go if matches!(self.source, Source::Script) && !go::is_in(output) => continue,
                 Format::Go | Format::GoBinary => go::read(output, format == Format::Go),
                 Format::Libtest => libtest::read(output, &outputs.suite_file(libtest::LIST)?, !suite.is_bare),
+                Format::GoList => go::read_list(output),
+                Format::LibtestList => libtest::read_list(output, &outputs.suite_file(libtest::LIST)?),
                 Format::Junit => {
                     for xml in outputs.runner_reports()? {
                         match junit::read(&xml) {
@@ -224,11 +229,39 @@ impl Part {
                 }
                 // A runner with a reporter may print TAP too.
                 Format::Tap if reading.is_empty() => tap::read(output),
-                Format::Tap => continue,
+                Format::Verdicts if reading.is_empty() => {
+                    let both = [output, &outputs.standard_error()?].join("\n");
+                    verdicts::read(&both, suite.verdicts.as_ref())
+                }
+                Format::Tap | Format::Verdicts => continue,
             };
             reading.append(&self.prefix, found);
         }
         Ok((reading, doubt))
+    }
+
+    /// `reading` is what its runner has reported, if it has a known one.
+    fn judge_case(
+        &self,
+        name: &str,
+        suite: &Suite,
+        ending: &Ending,
+        outputs: &[String],
+        reading: &Reading,
+    ) -> TestResult {
+        let needs_report = suite.is_graded && suite.pass.is_none() && !self.formats.is_empty();
+        let has_pass = reading.tests.iter().any(|test| test.outcome == Outcome::Passed);
+        let why = if ending.code != Some(0) {
+            Some(format!("The command gave {}", ending.how))
+        } else if reading.is_cut_short || needs_report && !reading.is_complete() {
+            Some("The runner exited before its tests had ended".to_owned())
+        } else if needs_report && !has_pass {
+            Some("The runner has not reported that a test passed".to_owned())
+        } else {
+            let unmatched = suite.pass.as_ref().filter(|pass| !outputs.iter().any(|it| pass.is_match(it)));
+            unmatched.map(|_| "The output does not match `pass`".to_owned())
+        };
+        single_test(name, why, ending)
     }
 
     fn judge_silence(&self, reading: &mut Reading, suite: &Suite, ending: &Ending) {
@@ -285,24 +318,6 @@ pub fn is_runner_report(path: &Path) -> bool {
     junit::is_xml(path) && (is_in(FOLDER) || is_of_console || is_of_nextest || is_of_java && has_folder)
 }
 
-fn judge_case(
-    name: &str,
-    suite: &Suite,
-    ending: &Ending,
-    outputs: &[String],
-    is_cut_short: bool,
-) -> TestResult {
-    let why = if ending.code != Some(0) {
-        Some(format!("The command gave {}", ending.how))
-    } else if is_cut_short {
-        Some("The runner exited before its tests had ended".to_owned())
-    } else {
-        let unmatched = suite.pass.as_ref().filter(|pass| !outputs.iter().any(|it| pass.is_match(it)));
-        unmatched.map(|_| "The output does not match `pass`".to_owned())
-    };
-    single_test(name, why, ending)
-}
-
 /// A command as a test, which has failed if there is a reason `why`.
 fn single_test(name: &str, why: Option<String>, ending: &Ending) -> TestResult {
     let outcome = if why.is_some() { Outcome::Failed } else { Outcome::Passed };
@@ -323,7 +338,7 @@ fn explain_silence(part: &Part, reading: &Reading, suite: &Suite) -> String {
         ),
         _ => format!(
             "`{}` reported no tests. If it starts none of the known runners, name its JUnit XML in \
-             `results`, or list commands under [test.cases]. A script may extend PYTHONPATH, but not replace it.",
+             `results`, describe its lines in `verdicts`, or list commands under [test.cases]. A script may extend PYTHONPATH, but not replace it.",
             part.title
         ),
     }

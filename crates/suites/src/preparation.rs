@@ -5,7 +5,7 @@ mod compilation;
 use std::path::Path;
 
 use anyhow::ensure;
-use ovid_shell::{self as shell, Command};
+use ovid_shell::{self as shell, Command, Word};
 
 pub use self::compilation::BuildFailure;
 use crate::part::{Part, Silence, Source};
@@ -28,6 +28,8 @@ impl Suite {
         if let Some(command) = &self.command {
             if let Some(path) = &self.results {
                 parts.push(with_results(command, path, base));
+            } else if self.verdicts.is_some() {
+                parts.push(Part { formats: vec![Format::Verdicts], ..Part::new(command, Source::Runners) });
             } else if let Some(compiled) = compilation::parts(self, command, base, scratch)? {
                 ensure!(
                     !compiled.is_empty() || !self.chosen.is_empty(),
@@ -37,21 +39,22 @@ impl Suite {
                 parts = compiled;
             } else {
                 compilation::build_for_nextest(self, command, base)?;
-                parts.push(whole(self, command, base));
+                parts.push(whole(self, command, base, &self.chosen));
             }
         }
-        let cases =
-            self.cases.iter().filter(|(name, _)| self.chosen.is_empty() || self.chosen.contains(name));
-        parts.extend(cases.map(|(name, command)| case(name, command, base)));
+        let is_chosen = |name| !self.only_lists && (self.chosen.is_empty() || self.chosen.contains(name));
+        let cases = self.cases.iter().filter(|(name, _)| is_chosen(name));
+        parts.extend(cases.map(|(name, command)| case(self, name, command, base)));
         self.parts = Some(parts);
         Ok(())
     }
 }
 
 /// A part that runs a whole command on the test's host.
-fn whole(suite: &Suite, original: &Command, base: &Path) -> Part {
+fn whole(suite: &Suite, original: &Command, base: &Path, chosen: &[String]) -> Part {
     let mut part = Part::new(original, Source::Runners);
     let mut runners = Vec::new();
+    let lists = |runner| suite.only_lists && matches!(runner, Runner::Go | Runner::GoBinary { .. });
     for (place, (runner, words)) in runner::find(&original.text, base).into_iter().enumerate().rev() {
         // A `once` command is a suite only for the runners of `ends_with_runner`.
         let is_wanted = |it: &Runner| !suite.is_implied || it.format() != Format::Junit;
@@ -59,7 +62,9 @@ fn whole(suite: &Suite, original: &Command, base: &Path) -> Part {
         let last_flag = if runner == Runner::Nextest { "--" } else { "-args" };
         let own = words.iter().take_while(|it| it.text != last_flag && !it.text.starts_with('#'));
         let end = own.last().map_or(0, |word| word.span.end);
-        part.command.text.insert_str(end, &runner.flags(&words, place, &suite.chosen));
+        let flags =
+            if lists(runner) { runner::go_list_flag(&words) } else { runner.flags(&words, place, chosen) };
+        part.command.text.insert_str(end, &flags);
         runners.push(runner);
     }
     if runners.is_empty() {
@@ -79,10 +84,21 @@ fn whole(suite: &Suite, original: &Command, base: &Path) -> Part {
     if runners.contains(&Runner::Cargo) && !suite.is_bare {
         runner::use_one_thread(&mut part.command);
     }
-    part.formats = runners.iter().map(|runner| runner.format()).collect();
+    if suite.only_lists {
+        reporters::only_list(&mut part.command);
+    }
+    let is_script = matches!(part.source, Source::Script);
+    let format =
+        |&runner: &Runner| if lists(runner) && !is_script { Format::GoList } else { runner.format() };
+    part.formats = runners.iter().map(format).collect();
     part.formats.dedup();
-    if matches!(part.source, Source::Script) || runners == [Runner::Node] {
+    if is_script || runners == [Runner::Node] {
         part.formats.push(Format::Tap);
+    }
+    // Elsewhere a silent command is judged by its status, which a line that looks like a verdict must not
+    // change.
+    if is_script && !suite.is_bare && !suite.is_implied {
+        part.formats.push(Format::Verdicts);
     }
     part
 }
@@ -100,9 +116,19 @@ fn with_results(command: &Command, path: &Path, base: &Path) -> Part {
 }
 
 /// If the status of a case is that of a known runner, that runner must not exit early.
-fn case(name: &str, command: &Command, base: &Path) -> Part {
-    let mut part = Part::new(command, Source::Case(name.to_owned()));
-    let Some(runner) = runner::last(&command.text, base) else { return part };
+/// In a grade without `pass`, it must also report a test that has passed.
+fn case(suite: &Suite, name: &str, command: &Command, base: &Path) -> Part {
+    let source = || Source::Case(name.to_owned());
+    let mut part = Part::new(command, source());
+    let last = runner::last(&command.text, base);
+    let is_script = |words: &[Word]| runner::is_python_test_script(words, base);
+    if suite.is_graded
+        && suite.pass.is_none()
+        && (last.is_some() || matches!(&shell::commands(&command.text)[..], [words] if is_script(words)))
+    {
+        return Part { source: source(), ..whole(suite, command, base, &[]) };
+    }
+    let Some(runner) = last else { return part };
     match runner {
         // A reporter would change the output, which `pass` may need.
         Runner::Node => reporters::watch_node_files(&mut part.command),

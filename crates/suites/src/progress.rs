@@ -20,6 +20,8 @@ pub struct Progress {
     pub isolation: Option<String>,
     /// Whether a runner has reported anything.
     is_reported: bool,
+    /// Whether a part has ended, or may have, before it named all its tests.
+    pub may_lack_tests: bool,
     /// The number of tests that have failed while errors were allowed.
     pub allowed_failures: usize,
     /// They say which results rest on an exit status alone.
@@ -99,6 +101,7 @@ impl Progress {
 
     /// Takes the results of a part that counts. `doubt` says why some may be missing.
     pub fn add(&mut self, suite: &Suite, reading: Reading, doubt: Option<String>) {
+        self.may_lack_tests |= doubt.is_some() || !reading.is_complete();
         self.doubt = self.doubt.take().or(doubt);
         self.is_reported |= reading.has_ended || !reading.tests.is_empty();
         self.notes.extend(reading.note);

@@ -15,11 +15,26 @@ pub struct TestResult {
     /// A call that virtual time lacks and that may have made it fail, as a sentence. It is then inconclusive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
+    #[serde(default, skip_serializing_if = "Grading::is_empty")]
+    pub grading: Grading,
     /// For a failed test: when it has run, and whether it may have timed a long computation.
     #[serde(skip)]
     pub(crate) times: Vec<RangeInclusive<Time>>,
     #[serde(skip)]
     pub computes: bool,
+}
+
+/// What only the grader needs to know of a test. The numbers and words are those of `gradescope-utils`.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Grading {
+    /// Whether its runner has named it without running it, and so can also run it alone. It counts as
+    /// skipped.
+    pub(crate) is_listed: bool,
+    weight: Option<f64>,
+    /// The points that the test has given itself.
+    score: Option<f64>,
+    visibility: Option<String>,
 }
 
 /// Of several reports about one test, the greatest counts.
@@ -33,6 +48,7 @@ pub enum Outcome {
 
 /// What runners have reported.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "several runners add to them independently")]
 pub struct Reading {
     pub(crate) tests: Vec<TestResult>,
     /// The tests that have begun, but have no result.
@@ -45,6 +61,8 @@ pub struct Reading {
     pub(crate) is_cut_short: bool,
     /// Whether a runner has started without reporting anything.
     pub(crate) has_silent_runner: bool,
+    /// Whether a script has failed, and so may have left out its later tests.
+    pub(crate) may_lack_tests: bool,
     /// Says that a result rests on less than a runner's report.
     pub(crate) note: Option<String>,
     pub(crate) spans: Vec<Span>,
@@ -85,7 +103,21 @@ pub struct Failure {
 
 impl TestResult {
     pub(crate) fn new(name: String, outcome: Outcome, message: String) -> Self {
-        Self { name, outcome, message, refusal: None, times: Vec::new(), computes: false }
+        Self {
+            name,
+            outcome,
+            message,
+            refusal: None,
+            grading: Grading::default(),
+            times: Vec::new(),
+            computes: false,
+        }
+    }
+}
+
+impl Grading {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
     }
 }
 
@@ -112,6 +144,13 @@ impl Reading {
         self.tests.push(TestResult::new(name.to_owned(), outcome, message));
     }
 
+    /// Adds a test that a runner has named without running it.
+    pub(crate) fn list(&mut self, name: &str) {
+        let mut test = TestResult::new(name.to_owned(), Outcome::Skipped, String::new());
+        test.grading.is_listed = true;
+        self.tests.push(test);
+    }
+
     pub(crate) fn begin_span(&mut self, test: &str, from: Option<Mark>) {
         self.open_spans.insert(test.to_owned(), self.spans.len());
         self.spans.push(Span { test: test.to_owned(), from, to: None });
@@ -127,6 +166,12 @@ impl Reading {
     pub(crate) fn is_empty(&self) -> bool {
         let has_results = !self.tests.is_empty() || !self.unfinished.is_empty() || self.error.is_some();
         !(has_results || self.has_ended || self.is_cut_short)
+    }
+
+    /// Whether it certainly names all tests of its part.
+    pub(crate) fn is_complete(&self) -> bool {
+        let has_gaps = self.is_cut_short || self.has_silent_runner || self.may_lack_tests;
+        !has_gaps && self.error.is_none() && self.unfinished.is_empty()
     }
 
     pub fn has_failure(&self) -> bool {
@@ -151,6 +196,7 @@ impl Reading {
         self.has_ended |= other.has_ended;
         self.is_cut_short |= other.is_cut_short;
         self.has_silent_runner |= other.has_silent_runner;
+        self.may_lack_tests |= other.may_lack_tests;
     }
 }
 

@@ -8,7 +8,7 @@
 use ovid_shell::{self as shell, Command, excerpt, quotation};
 use serde::Deserialize;
 
-use crate::reading::{Mark, Outcome, Reading};
+use crate::reading::{Grading, Mark, Outcome, Reading};
 use crate::runner::Runner;
 use crate::{FOLDER, junit};
 
@@ -34,6 +34,8 @@ enum Event {
         outcome: Outcome,
         message: String,
         ns: Option<u64>,
+        #[serde(default)]
+        grading: Grading,
     },
     Error {
         message: String,
@@ -54,6 +56,11 @@ pub(crate) fn attach(command: &mut Command, runner: Runner) {
     if load(command, runner) {
         command.env.insert(VARIABLE.to_owned(), format!("/tmp/{FOLDER}"));
     }
+}
+
+/// Makes Python's reporter name the tests instead of running them.
+pub(crate) fn only_list(command: &mut Command) {
+    command.env.insert("OVID_LISTING".to_owned(), "1".to_owned());
 }
 
 /// Only reports the test files of `node --test` that exit early, and leaves the runner's reporters alone.
@@ -80,9 +87,10 @@ pub(crate) fn read(events: &str) -> Reading {
                 reading.end_span(&name, ns.map(Mark::Clock));
                 reading.unfinished.remove(&name);
             }
-            Ok(Event::Result { name, outcome, message, ns }) => {
+            Ok(Event::Result { name, outcome, message, ns, grading }) => {
                 reading.end_span(&name, ns.map(Mark::Clock));
                 reading.add(&name, outcome, &message);
+                reading.tests.last_mut().expect("it was just added").grading = grading;
             }
             Ok(Event::Error { message }) => reading.error = Some(message),
             Ok(Event::Exit { message }) => (reading.error, reading.is_cut_short) = (Some(message), true),
@@ -158,9 +166,11 @@ fn with_prefix(line: &str, name: &str, prefix: &str) -> String {
     result
 }
 
-pub(crate) const FILES: [(&str, &str); 6] = [
+pub(crate) const FILES: [(&str, &str); 8] = [
     ("sitecustomize.py", include_str!("reporters/sitecustomize.py")),
     ("ovid_reporter.py", include_str!("reporters/ovid_reporter.py")),
+    ("ovid_gradescope.py", include_str!("reporters/ovid_gradescope.py")),
+    ("ovid_stand_ins.py", include_str!("reporters/ovid_stand_ins.py")),
     ("preload.cjs", include_str!("reporters/preload.cjs")),
     ("node_reporter.cjs", include_str!("reporters/node_reporter.cjs")),
     ("jest_reporter.cjs", include_str!("reporters/jest_reporter.cjs")),

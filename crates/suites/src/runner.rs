@@ -29,14 +29,24 @@ pub(crate) enum Format {
     Go,
     GoBinary,
     Libtest,
+    /// The names that `go test -list`, its binary, or one of Cargo's prints.
+    GoList,
+    LibtestList,
     Junit,
     Tap,
+    Verdicts,
 }
 
 /// Whether the exit status of a command line is that of Python's, Go's or Cargo's runner. `base` is its
 /// working directory.
 pub fn ends_with_runner(line: &str, base: &Path) -> bool {
     matches!(last(line, base), Some(Runner::Python | Runner::Go | Runner::GoBinary { .. } | Runner::Cargo))
+}
+
+/// Whether the exit status of a command line is that of a runner that is known by its name.
+pub fn ends_with_known_runner(line: &str) -> bool {
+    // No file is below this one, so none is opened, unless the line has an absolute path.
+    last(line, Path::new("/dev/null")).is_some()
 }
 
 /// The runner whose exit status is that of a command line.
@@ -73,6 +83,31 @@ pub(crate) fn go_filter(chosen: &[String]) -> String {
     let names: Vec<_> =
         chosen.iter().filter_map(|name| name.rsplit('.').next()).map(regex_lite::escape).collect();
     format!(" -test.run {}", quoted(&format!("^({})$", names.join("|"))))
+}
+
+/// The flag that lists the tests which a command with these arguments would run, with a space in front.
+pub(crate) fn go_list_flag(arguments: &[Word]) -> String {
+    let mut pattern = ".";
+    for (place, word) in arguments.iter().enumerate().filter(|(_, word)| word.text.starts_with('-')) {
+        let flag = word.text.trim_start_matches('-').trim_start_matches("test.");
+        let next = arguments.get(place + 1).filter(|_| flag == "run").map(|it| it.text.as_str());
+        pattern = flag.strip_prefix("run=").or(next).unwrap_or(pattern);
+    }
+    // The rest of the pattern selects subtests.
+    let pattern = pattern.split('/').next().filter(|it| !it.is_empty()).unwrap_or(".");
+    format!(" -test.list {}", quoted(pattern))
+}
+
+/// Whether a command runs a file that starts a runner of Python itself.
+pub(crate) fn is_python_test_script(words: &[Word], base: &Path) -> bool {
+    let [program, arguments @ ..] = shell::program(words) else { return false };
+    let script = if program.name().starts_with("python") {
+        arguments.iter().find(|word| !word.text.starts_with('-'))
+    } else {
+        Some(program)
+    };
+    let text = script.and_then(|word| std::fs::read_to_string(base.join(&word.text)).ok());
+    text.is_some_and(|text| text.contains("unittest.main(") || text.contains("pytest.main("))
 }
 
 impl Runner {

@@ -136,6 +136,18 @@ pub struct SystemArgs {
     /// For the grader: instead of testing, print an outline of the system file on standard input as JSON
     #[arg(long, hide = true)]
     pub(crate) only_outline: bool,
+    /// For the grader: a variable that the hosts inherit. Can be repeated
+    #[arg(long = "variable", hide = true, value_name = "NAME", requires = "for_grader")]
+    pub(crate) variables: Vec<String>,
+    /// For the grader: instead of testing, compile the suite
+    #[arg(long, hide = true, requires = "for_grader")]
+    pub(crate) only_compile: bool,
+    /// For the grader: let the runners that can do so name their tests without running them
+    #[arg(long, hide = true, requires = "for_grader")]
+    pub(crate) only_list: bool,
+    /// For the grader: run the suite once on Linux itself, without servers, and print its results as JSON
+    #[arg(long, hide = true, requires = "for_grader")]
+    pub(crate) on_linux: bool,
     #[command(flatten)]
     pub(crate) debugging: DebugArgs,
 }
@@ -207,6 +219,7 @@ impl SystemArgs {
         match &mut system.test.suite {
             Some(suite) => {
                 suite.chosen.clone_from(&self.tests);
+                suite.only_lists = self.only_list;
                 (suite.is_bare, suite.is_graded) = (!self.command.is_empty(), self.for_grader);
             }
             None if self.tests.is_empty() => {}

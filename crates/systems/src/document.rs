@@ -47,6 +47,14 @@ pub(crate) fn read(path: &Path, advice: &str) -> anyhow::Result<String> {
     Ok(source.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
 }
 
+/// A system file without what copying it from a page may have added. Its lines keep their numbers, and a
+/// no-break space that is meant can be written as an escape.
+pub(crate) fn plain(source: &str) -> String {
+    let text = source.replace("\r\n", "\n").replace('\r', "\n").replace(['\u{a0}', '\u{202f}'], " ");
+    let fenced = text.strip_prefix("```").and_then(|rest| rest.trim_end().strip_suffix("```"));
+    fenced.and_then(|inside| Some(inside[inside.find('\n')?..].to_owned())).unwrap_or(text)
+}
+
 pub(crate) fn parse(source: &str) -> Result<Spanned<DeValue<'_>>, Mistake> {
     match DeTable::parse(source) {
         Ok(table) => Ok(Spanned::new(0..0, DeValue::Table(table.into_inner()))),

@@ -41,6 +41,7 @@ pub(crate) struct TestLog {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct Evidence {
     /// The number of faults of each kind that hit a running server.
     pub(crate) faults_hit: SortedMap<String, usize>,
@@ -64,6 +65,9 @@ pub(crate) struct Evidence {
     /// The results of the suite.
     #[serde(default)]
     pub(crate) tests: Vec<TestResult>,
+    /// Whether the suite may have more tests than it has reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_lack_tests: bool,
     /// The numbers of tests that have failed, and of requests that were unavailable, while that was allowed.
     #[serde(default)]
     pub(crate) allowed_failures: usize,
@@ -256,6 +260,7 @@ impl Evidence {
         let Some(suite) = &system.test.suite else { return };
         self.suspects_addresses &= !log.suite.has_results();
         self.notes.extend(log.suite.notes.iter().cloned());
+        self.may_lack_tests = log.suite.may_lack_tests;
         let (tests, gap) = std::mem::take(&mut log.suite).finish(suite);
         self.tests = tests;
         self.gap = self.gap.take().or(gap.map(Gap::MissingTests));

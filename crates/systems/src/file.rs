@@ -85,8 +85,8 @@ impl DerefMut for System {
 
 impl System {
     pub(crate) fn read(path: &Path, permissions: Permissions<'_>) -> anyhow::Result<Self> {
-        let (name, source) =
-            (path.display(), document::read(path, " (`ovid test --init` writes an example)")?);
+        let name = path.display();
+        let source = document::plain(&document::read(path, " (`ovid test --init` writes an example)")?);
         ensure!(
             !source.lines().any(|line| line.trim_end() == "services:") || document::parse(&source).is_ok(),
             "{name} is a Compose file. `ovid test --init` in its folder writes a system file that names it"

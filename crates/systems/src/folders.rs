@@ -32,7 +32,15 @@ fn of(args: &SystemArgs, system: &System, scratch: &Path) -> anyhow::Result<Fold
         args.server_folder.as_ref().map(|given| server_folder(given, args, system, &source, &omissions));
     let inheritance = system.inherits.then(|| inheritance(system, &source, &omissions)).transpose();
     let inheritance = inheritance.context("cannot read the folders around the project")?;
-    Ok(Folders { server_folder: own.transpose()?, source, image, omissions, inheritance })
+    Ok(Folders {
+        server_folder: own.transpose()?,
+        source,
+        image,
+        omissions,
+        inheritance,
+        has_alias: args.for_grader,
+        kept_variables: args.variables.clone(),
+    })
 }
 
 /// It has `.git`, because suites and their tools ask Git for versions and for lists of files.
@@ -77,7 +85,8 @@ fn outputs(args: &SystemArgs, scratch: &Path) -> Vec<PathBuf> {
 }
 
 fn is_foreign(path: &Path) -> bool {
-    path.ends_with(".git") || is_of_tests(path)
+    // The grader keeps Go's cache in the folder, and its entries depend on what the machine has compiled.
+    path.ends_with(".git") || path.ends_with(".ovid-go-cache") || is_of_tests(path)
 }
 
 /// Whether a path has saved failures or the results of another test.

@@ -5,7 +5,7 @@
 //! their moments. A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that
 //! outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
 //! [`reports`] present the outcome, with the command for its [`replay`] and the tests whose failures are
-//! [`steady`].
+//! [`steady`]. A suite can also run on [`linux`] itself.
 
 mod args;
 mod attempt;
@@ -18,6 +18,7 @@ mod faults;
 mod file;
 mod folders;
 mod junit;
+mod linux;
 mod outline;
 mod replay;
 mod reports;
@@ -31,6 +32,8 @@ mod watchers;
 use std::hash::{Hash as _, Hasher as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use anyhow::ensure;
 use ovid_checkers::history::Validity;
@@ -62,6 +65,11 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
             ovid_suites::build(system.test.build.as_ref(), &parent(&args.file).canonicalize()?)
         };
         args.system().and_then(build).map(|()| Validity::Valid)
+    } else if args.only_compile {
+        prepare(args).map(|_| Validity::Valid)
+    } else if args.on_linux {
+        // The grader judges the results.
+        prepare(args).and_then(|it| linux::print(&it.system, &it.base, &it.stop)).map(|()| Validity::Unknown)
     } else {
         reports::clear(args).and_then(|()| {
             if args.merge.is_empty() {
@@ -79,13 +87,19 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     })))
 }
 
-/// Reads and builds the system.
-fn with_session<T>(
-    args: &SystemArgs,
-    work: fn(&SystemArgs, &Session<'_>) -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
+/// A system that has been read and built.
+struct Prepared {
+    system: file::System,
+    /// The folder of its file.
+    base: PathBuf,
+    scratch: Scratch,
+    stop: Arc<AtomicBool>,
+}
+
+fn prepare(args: &SystemArgs) -> anyhow::Result<Prepared> {
     if args.for_grader {
         ovid_search::hide_from_programs()?;
+        ovid_search::watch_time_limit()?;
     }
     let (mut system, stop) = (args.system()?, ovid_search::stop_on_signals()?);
     let (scratch, base) = (Scratch::new(&args.store)?, parent(&args.file).canonicalize()?);
@@ -93,6 +107,14 @@ fn with_session<T>(
     if let Some(suite) = &mut system.test.suite {
         suite.prepare(&base, scratch.path())?;
     }
+    Ok(Prepared { system, base, scratch, stop })
+}
+
+fn with_session<T>(
+    args: &SystemArgs,
+    work: fn(&SystemArgs, &Session<'_>) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let Prepared { mut system, scratch, stop, .. } = prepare(args)?;
     folders::attach(args, &mut system, scratch.path())?;
     work(args, &Session::new(args.settings(&system), &system, scratch, &stop)?)
 }

@@ -7,6 +7,7 @@ use std::io;
 
 use anyhow::Context as _;
 use ovid_agent::text::print_result;
+use ovid_suites::ends_with_known_runner;
 use serde_json::{Value, json};
 
 use crate::document::{self, Item};
@@ -14,6 +15,7 @@ use crate::document::{self, Item};
 /// Prints the outline of the text on standard input, or its mistake.
 pub(crate) fn print() -> anyhow::Result<()> {
     let source = io::read_to_string(io::stdin()).context("cannot read the system file on standard input")?;
+    let source = document::plain(&source);
     let outline = match document::parse(&source) {
         Ok(root) => outline(Item::root(&source, &root)),
         Err(mistake) => json!({"error": mistake.what, "line": mistake.line}),
@@ -26,11 +28,15 @@ fn outline(root: Item<'_>) -> Value {
     let pair = |item: Item<'_>| (item.key.to_owned(), texts(item).join(" "));
     let list = |key| find(root, &[key]).map(texts).unwrap_or_default();
     let test = entries(root, &["test"]).into_iter().filter(|item| item.key != "cases");
+    let cases: Vec<_> = entries(root, &["test", "cases"]).into_iter().map(pair).collect();
+    let with_runners: Vec<_> =
+        cases.iter().filter(|(_, line)| ends_with_known_runner(line)).map(|(name, _)| name).collect();
     // The entries of a table are pairs, because a JSON object would lose the order of the file.
     json!({
         "keys": keys(&[]),
         "test": test.map(pair).collect::<Vec<_>>(),
-        "cases": entries(root, &["test", "cases"]).into_iter().map(pair).collect::<Vec<_>>(),
+        "cases": cases,
+        "cases_with_runners": with_runners,
         "images": list("images"),
         "compose": list("compose"),
         "profiles": list("profiles"),

@@ -79,6 +79,9 @@ pub(crate) struct Summary {
     /// The number of reports of a race detector or a sanitizer, and the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sanitizers: Option<String>,
+    /// Whether such a report or a false assertion fails the seed, whatever its tests say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_violation: bool,
     #[serde(flatten)]
     pub(crate) evidence: Evidence,
 }
@@ -100,6 +103,7 @@ impl Summary {
             faults: run.happened.faults.len(),
             leaks: run.leaks().map(str::to_owned).collect(),
             sanitizers: evidence.sanitizers.text(),
+            has_violation: evidence.sanitizers.is_failure() || evidence.has_false_assertion,
             evidence,
         }
     }
@@ -244,6 +248,9 @@ impl Outcome {
         (json["valid"], json["properties"]) = (json!(self.validity()), json!(self.totals()));
         json["gaps"] = json!(self.gaps());
         json["tests"] = json!(self.tests());
+        if let Some(text) = ovid_search::last_position() {
+            json["last_position"] = json!(text);
+        }
         for (path, text) in [(&args.json, format!("{json:#}\n")), (&args.junit, self.junit())] {
             if let Some(path) = path {
                 fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;

@@ -3,8 +3,6 @@
 //! A test that fails in every seed, and also when no thread is held, does not depend on a schedule. Either it
 //! is broken, or it needs something that virtual time lacks. Only a run on [`linux`] itself can say which.
 
-mod linux;
-
 use std::path::Path;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
@@ -15,6 +13,7 @@ use ovid_suites::{Outcome, TestResult};
 use serde::{Deserialize, Serialize};
 
 use crate::evidence::Evidence;
+use crate::linux;
 use crate::run::{Recording, Session};
 
 /// The tests of a plain suite that are not flaky.
@@ -79,7 +78,7 @@ impl Steady {
             print_note("No test fails in every seed, so there is nothing to compare with Linux.");
             return Ok(());
         }
-        let results = linux::run(session, folder)?;
+        let results = linux::compare(&session.subject.test, folder, &|| session.is_stopped())?;
         let on_linux: SortedMap<_, _> = results.iter().map(|it| (&it.name, it.outcome)).collect();
         let here: SortedMap<_, _> = shown.failed_tests().map(|it| (&it.name, it)).collect();
         for failure in &mut self.0 {

@@ -175,6 +175,8 @@ def create(
     needs = {name: toolchains.LANGUAGES[name] for name in languages}
     if isinstance(lab, SystemLab) and any("pytest" in file.text for file in replaced.values()):
         needs["pytest"] = toolchains.PYTEST
+    if isinstance(lab, SystemLab) and any("gradescope_utils" in file.text for file in replaced.values()):
+        needs["gradescope-utils"] = toolchains.GRADESCOPE_UTILS
     write(options.autograder_zip, tests, words, lab.folder, replaced, program, lab.part, [*needs.values()])
     installed = f"The zip's setup.sh installs {', '.join(needs)}; --languages selects others."
     warnings = (
@@ -308,6 +310,12 @@ def write(
     folder_of_tests = "tests" if lab is None else "lab/tests"
     setup = SETUP + "".join(
         f"{shlex.join(['need', ' '.join(each.programs), *each.packages])}\n" for each in needs
+    )
+    # Newer images refuse to install for the system's Python without the variable.
+    setup += "".join(
+        f"PIP_BREAK_SYSTEM_PACKAGES=1 python3 -m pip install {name}\n"
+        for each in needs
+        for name in each.wheels
     )
     entries["setup.sh"] = (setup.encode(), 0o755)
     run = (

@@ -31,15 +31,16 @@ from ovid_grader.course.class_graders import Graders
 from ovid_grader.course.class_grades import Grade
 from ovid_grader.course.class_ledger import Ledger
 from ovid_grader.course.class_queue import Task
-from ovid_grader.course.class_records import Record, Records, Setup, hash_files, hash_values
+from ovid_grader.course.class_records import LISTED, Record, Records, Setup, hash_files, hash_values
 from ovid_grader.course.class_results import Published, Results
-from ovid_grader.intake import class_export, uploads
+from ovid_grader.intake import class_export, given_submission, uploads
 from ovid_grader.intake.students import MOODLE
 from ovid_grader.judge import replay_file
 from ovid_grader.judge.checks import DECISIONS, Check
-from ovid_grader.lab import lab_model
+from ovid_grader.lab import lab_model, suite_listing
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.lab.graded_lab import GradedLab
+from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.report.progress import Progress
 from ovid_grader.sandbox import isolation
 from ovid_grader.sandbox.sandbox import Sandboxes
@@ -87,6 +88,7 @@ class ClassRun:
         self.ledger = Ledger(
             Records(self.results.folder, name), setup, _hash_setup(setup), cases, has_ovids_tests
         )
+        self.ledger.former = lab.former if isinstance(lab, SystemLab) else []
 
     def main(self, fault_tests: list[str]) -> int:
         """Returns the exit status. `fault_tests` are the tests that need the relay."""
@@ -107,6 +109,7 @@ class ClassRun:
         options = self.options
         self.progress.show("reading the export")
         os.mkdir(unpacked := os.path.join(work, "export"))
+        markers = given_submission.markers(self.lab)
         export = class_export.read(
             options.export,
             unpacked,
@@ -114,12 +117,10 @@ class ClassRun:
             options.column or self.results.lab,
             options.sheet,
             options.groups,
-            self.lab.required(),
+            uploads.signs(markers),
         )
         students = export.students
-        intake = Intake(
-            options.out and self.results.folder, work, self.lab.required(), self._deadlines(export)
-        )
+        intake = Intake(options.out and self.results.folder, work, markers, self._deadlines(export))
         intake = replace(intake, solutions=class_copies.solutions_of(self.lab))
         intake.check_overrides(students)
         chosen = {find_student(students, name, "--student").key for name in options.student}
@@ -362,7 +363,11 @@ class ClassRun:
         replay = replay_file.ReplayFile(
             self.lab.name(), "", None, "", replay_file.options_of(self.options), None
         )
-        graders = Graders(words, work, self.ledger.setup.facts(), replay)
+        conditions = self.ledger.setup.facts()
+        if isinstance(self.lab, SystemLab):
+            words += suite_listing.option(self.lab.listing, work)
+            conditions |= LISTED if self.lab.listing else {}
+        graders = Graders(words, work, conditions, replay)
 
         def grade(task: Task, jobs: int) -> Record:
             entry = task.entries[0]

@@ -87,6 +87,9 @@ def handout(lab: GradedLab, language: str | None, has_starter: bool = True) -> C
     )
     if isinstance(lab, SystemLab):
         is_withheld = "visibility" in lab.settings or any(case.is_hidden for case in cases)
+        contents.warnings += [
+            note.removeprefix("warning: ") for note in lab.notes if note.startswith("warning: ")
+        ]
     is_own = not is_included(lab) or is_withheld
     contents.add(handout_file.FILE, handout_file.contents(lab.name(), is_own))
     if isinstance(lab, ScriptLab):

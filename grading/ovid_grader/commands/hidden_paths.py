@@ -9,6 +9,7 @@ from ovid_grader import GRADING
 from ovid_grader.commands import lab_choice
 from ovid_grader.commands.call import Call
 from ovid_grader.judge import run_folder
+from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.report import report_files
 from ovid_grader.sandbox import isolation
 from ovid_master import CHECKOUT
@@ -16,15 +17,8 @@ from ovid_master import CHECKOUT
 
 def find(call: Call, choice: lab_choice.Choice, tests: str, folder: str) -> list[str]:
     """The paths to hide from the submission in `folder`."""
-    paths = [tests, os.path.join(CHECKOUT, "tests"), os.path.join(CHECKOUT, "labs"), GRADING]
-    paths += [call.runs.parent if call.runs else run_folder.DEFAULT]
-    paths += [*map(os.path.abspath, call.options.hide), *choice.lab.hidden()]
-    for start in (tests, CHECKOUT):
-        # A repository's history holds the expected outputs too.
-        parent = start
-        while parent != os.path.dirname(parent):
-            paths.append(os.path.join(parent, ".git"))
-            parent = os.path.dirname(parent)
+    paths = of_lab(choice.lab, tests)
+    paths += [call.runs.parent if call.runs else run_folder.DEFAULT, *map(os.path.abspath, call.options.hide)]
     used = [folder, os.path.join(CHECKOUT, "master"), sys.prefix, os.path.expanduser("~"), "/tmp"]
     for _, path in call.files.wanted:
         if path != report_files.STANDARD_OUTPUT:
@@ -35,6 +29,18 @@ def find(call: Call, choice: lab_choice.Choice, tests: str, folder: str) -> list
     own += [os.path.realpath(tests)] if choice.has_public_tests else []
     found = {os.path.realpath(path): None for path in paths if os.path.exists(path)}
     return [path for path in found if path not in own]
+
+
+def of_lab(lab: GradedLab, tests: str) -> list[str]:
+    """The paths with the lab's secrets and with ovid's, beginning with `tests`. Some may not exist."""
+    paths = [tests, os.path.join(CHECKOUT, "tests"), os.path.join(CHECKOUT, "labs"), GRADING, *lab.hidden()]
+    for start in (tests, CHECKOUT):
+        # A repository's history holds the expected outputs too.
+        parent = start
+        while parent != os.path.dirname(parent):
+            paths.append(os.path.join(parent, ".git"))
+            parent = os.path.dirname(parent)
+    return paths
 
 
 def can_hide_reports(

@@ -6,6 +6,8 @@ correct, and must pass all tests like the solution.
 
 If the reference does not use the starter's transport, the files in `variants/starter-transport/` make it do so. It must
 then still pass, and each wrong patch must still fail, unless it has the line `Transport: own`.
+
+A suite without servers also runs on Linux itself, where the solution must pass too.
 """
 
 from __future__ import annotations
@@ -28,12 +30,15 @@ from ovid_grader.lab import episode_plan, lab_model, patches
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.lab.lab_model import GENERATED
+from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.report.progress import Progress
 from ovid_master.system.text import plain, printable
 
 ALL_RIGHT, SOMETHING_WRONG = 0, 1
 WHY, SOLUTION, REFERENCE = "WHY.md", "solution", "reference"
 TRANSPORT = "starter-transport"
+# They take a value, and need virtual time.
+VIRTUAL_OPTIONS = ("--seed", "--search")
 CAUGHT_BY = re.compile(r"^Caught by:(.*)$", re.MULTILINE)
 BREAKS = re.compile(r"^Breaks:(.*)$", re.MULTILINE)
 OWN_TRANSPORT = re.compile(r"^Transport: own\s*$", re.MULTILINE)
@@ -57,6 +62,10 @@ class Row:
     broken: list[str] = field(default_factory=list)  # the promises that the grader named in those tests
     is_virtual: bool = False  # whether a test ran in virtual time
     early_ends: list[str] = field(default_factory=list)
+    is_on_linux: bool = False  # whether it runs in real time, whatever the options say
+    fallbacks: list[str] = field(
+        default_factory=list
+    )  # why tests that ran in virtual time were decided on Linux
 
     def line(self, width: int) -> str:
         """The row of the summary."""
@@ -88,6 +97,9 @@ def check(
     }
     solutions |= {name: path for name, path, _ in _submissions(lab.home(), patches.VARIANTS, False)}
     rows = [Row(name, path, False, [case.name for case in cases]) for name, path in solutions.items()]
+    if isinstance(lab, SystemLab) and "--real-time" not in options:
+        plain = [case.name for case in lab.listed if not lab.needs_virtual_time(case)]
+        rows.insert(1, Row(f"{SOLUTION} on Linux", lab.solution, False, plain, is_on_linux=True))
     rows += wrong_ones(lab.home(), cases)
     for row in rows:
         row.tests = [test for test in row.tests if test.startswith(lab.part)]
@@ -99,6 +111,8 @@ def check(
         progress.say(row.line(width))
         for text in [] if row.should_fail else row.early_ends:
             progress.say(f"    note: {text}")
+        for text in row.fallbacks if isinstance(lab, SystemLab) else []:
+            progress.say(f"    warning: {text}")
         if row.should_fail and row.caught_by:
             breaks = f"breaks {printable(row.promise)}; " if row.promise else ""
             progress.say(f"    {breaks}caught by {', '.join(row.caught_by)}")
@@ -106,7 +120,8 @@ def check(
                 named = ", ".join(map(printable, row.broken)) or "no promise"
                 progress.say(f"    note: the grader names {named} instead")
         if row.otherwise and not row.should_fail and row.transport is None:
-            words = [*program_words(), *options, "--submission", row.path, "-k", row.otherwise[0]]
+            own = [word for word in _options_of(row, options) if not word.startswith("--listing=")]
+            words = [*program_words(), *own, "--submission", row.path, "-k", row.otherwise[0]]
             progress.say(f"    to see why: {shlex.join(words)}")
     progress.end()
     right = sum(row.is_right() for row in rows)
@@ -211,15 +226,22 @@ def _grade(row: Row, options: list[str], every: list[str], runs_all: bool, is_de
     if row.transport is not None:
         _grade_on_transport(row, row.transport, options, every)
         return
-    verdicts = trial_grading.grade(
-        options, None if is_default else row.path, every if runs_all else row.tests
-    )
+    tests = every if runs_all and not row.is_on_linux else row.tests
+    verdicts = trial_grading.grade(_options_of(row, options), None if is_default else row.path, tests)
     _note_failures(row, verdicts)
     row.trouble = trial_grading.trouble({test: verdicts[test] for test in row.tests})
     for test in row.tests:
         if not verdicts[test].trouble:
             is_wanted = (verdicts[test].word == CORRECT) != row.should_fail
             (row.as_wanted if is_wanted else row.otherwise).append(test)
+
+
+def _options_of(row: Row, options: list[str]) -> list[str]:
+    if not row.is_on_linux:
+        return options
+    values = {place + 1 for place, word in enumerate(options) if word in VIRTUAL_OPTIONS}
+    kept = [word for place, word in enumerate(options) if word not in VIRTUAL_OPTIONS and place not in values]
+    return [*(word for word in kept if word != "--virtual-time"), "--real-time"]
 
 
 def _grade_on_transport(row: Row, transport: Path, options: list[str], every: list[str]) -> None:
@@ -247,5 +269,6 @@ def _grade_on_transport(row: Row, transport: Path, options: list[str], every: li
 def _note_failures(row: Row, verdicts: dict[str, Verdict]) -> None:
     row.is_virtual = any("virtual" in verdict.remark for verdict in verdicts.values())
     row.early_ends = [f"in {test}, {text}" for test, each in verdicts.items() for text in each.early_ends]
+    row.fallbacks = [f"{test}: {text}" for test, each in verdicts.items() for text in each.fallbacks]
     row.caught_by = trial_grading.wrong_tests(verdicts)
     row.broken = sorted({promise for test in row.caught_by for promise in verdicts[test].promises})

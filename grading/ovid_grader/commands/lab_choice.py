@@ -59,20 +59,20 @@ class Choice:
         return f"lab: {self.name()}; tests: {self.source}" + (f"; {self.caveat}" if self.caveat else "")
 
 
-def choose(options: argparse.Namespace) -> Choice:
+def choose(options: argparse.Namespace, lister: system_lab.Lister = system_lab.no_listing) -> Choice:
     """The choice for a command line. It sets the options that the lab pins, and `tests` for a handout's tests."""
     try:
-        choice = _named(options) if options.has_lab or options.check else _from_handout(options)
+        choice = _named(options, lister) if options.has_lab or options.check else _from_handout(options)
     except lab_file.LabMistake as mistake:
         raise UsageError(str(mistake)) from mistake
     if isinstance(choice.lab, lab_folder.ScriptLab) and choice.lab.file is not None:
         _apply_pins(options, choice.lab.file)
     if isinstance(choice.lab, system_lab.SystemLab):
-        if options.real_time:
-            raise UsageError("--real-time: a lab with a system file runs only in virtual time")
+        if options.real_time and any(map(choice.lab.needs_virtual_time, choice.lab.listed)):
+            raise UsageError("--real-time: the servers and faults of a system file need virtual time")
         if not options.list:
             choice.lab.images.check_builder(options.builder)
-        options.virtual_time = True
+        options.virtual_time = not options.real_time
     if options.check:
         require_solution(choice.lab)
     return choice
@@ -117,13 +117,15 @@ def check_unpacked(options: argparse.Namespace, choice: Choice, folder: str) -> 
         )
 
 
-def find_lab(name: str, is_in_submission: bool = False) -> GradedLab:
+def find_lab(
+    name: str, is_in_submission: bool = False, lister: system_lab.Lister = system_lab.no_listing
+) -> GradedLab:
     """The lab that `--lab` names. `is_in_submission` says whether the current folder is a student's."""
     if name in labs.names():
         return lab_folder.find(name)
-    other = _without_master(name)
-    is_local = not is_included(other) if other else os.path.isdir(name)
-    if is_in_submission and is_local and os.sep not in name and not name.startswith("."):
+    may_be_students = is_in_submission and os.sep not in name and not name.startswith(".")
+    other = _without_master(name, system_lab.no_listing if may_be_students else lister)
+    if may_be_students and (not is_included(other) if other else os.path.isdir(name)):
         raise UsageError(
             f"--lab {name} would select a folder inside the submission; give the path of the lab, "
             f"or write ./{name} if you trust that folder"
@@ -131,8 +133,8 @@ def find_lab(name: str, is_in_submission: bool = False) -> GradedLab:
     return other or lab_folder.find(name)
 
 
-def _without_master(name: str) -> GradedLab | None:
-    return maelstrom_lab.find(name) or system_lab.find(name)
+def _without_master(name: str, lister: system_lab.Lister = system_lab.no_listing) -> GradedLab | None:
+    return maelstrom_lab.find(name) or system_lab.find(name, lister)
 
 
 def is_included(lab: GradedLab) -> bool:
@@ -145,9 +147,9 @@ def public_name(lab: GradedLab, case: Case) -> str:
     return case.name if lab.folder else case.name.removeprefix(f"{CHATROOM}/")
 
 
-def _named(options: argparse.Namespace) -> Choice:
+def _named(options: argparse.Namespace, lister: system_lab.Lister = system_lab.no_listing) -> Choice:
     is_in_submission = _is_within(".", options.submission)
-    lab = find_lab(options.lab, is_in_submission)
+    lab = find_lab(options.lab, is_in_submission, lister)
     is_single = not options.check and getattr(options, "export", None) is None
     if lab.folder is None and is_single and not is_in_submission and _has_local_tests(options):
         options.tests, options.is_handout = handout_file.TESTS, True

@@ -10,6 +10,7 @@ import contextlib
 import dataclasses
 import os
 import sys
+import tempfile
 import traceback
 
 from ovid_grader.commands import debug_options, hidden_paths, lab_choice, machine_features
@@ -20,8 +21,11 @@ from ovid_grader.commands.selection import Selection
 from ovid_grader.commands.single_run import SingleRun
 from ovid_grader.commands.statuses import ALL_CORRECT, SOME_WRONG, USAGE
 from ovid_grader.intake import given_submission
+from ovid_grader.lab import suite_listing
 from ovid_grader.lab.cases import Case, UsageError, select
 from ovid_grader.lab.graded_lab import GradedLab
+from ovid_grader.lab.suite_listing import Listing
+from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.report import reports
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master.system import console, own_program
@@ -67,10 +71,13 @@ class Grading:
             from ovid_grader.commands import doctor
 
             return ALL_CORRECT if doctor.report(self.progress.say) else SOME_WRONG
-        choice = lab_choice.choose(options)
+        choice = lab_choice.choose(options, self._list_tests)
         lab = choice.lab
         if lab.folder is not None:
             own_program.offer()
+        # Students can do nothing about these.
+        for note in lab.notes if isinstance(lab, SystemLab) and options.has_lab else []:
+            self.progress.note(note)
         if options.power_loss and not lab.traits.has_power_loss:
             raise UsageError("--power-loss: this lab's tester cannot simulate it")
         tests = os.path.abspath(options.tests or lab.tests)
@@ -96,6 +103,11 @@ class Grading:
         if options.export is not None:
             return self._grade_class(lab, Selection(cases))
         return self._grade_submission(choice, Selection(cases), tests)
+
+    def _list_tests(self, lab: SystemLab) -> Listing | None:
+        from ovid_grader.commands import lab_listing
+
+        return lab_listing.find(lab, self.options, self.progress)
 
     def _cases(self, choice: lab_choice.Choice) -> list[Case]:
         """The tests that the options select. It also says where they come from."""
@@ -126,10 +138,12 @@ class Grading:
         elif not options.has_jobs:
             options.jobs = lab.traits.check_jobs
         words = command_line.words_for_check(self.parser, options)
-        if options.mutants:
-            return lab_mutation.check(lab, cases, words, options.mutants, options.jobs, self.progress)
-        lab_check.report_coverage(lab, cases, options.search, self.progress)
-        return lab_check.check(lab, cases, words, options.matrix, options.jobs, self.progress)
+        with tempfile.TemporaryDirectory(prefix="ovid-check-") as folder:
+            words += suite_listing.option(lab.listing, folder) if isinstance(lab, SystemLab) else []
+            if options.mutants:
+                return lab_mutation.check(lab, cases, words, options.mutants, options.jobs, self.progress)
+            lab_check.report_coverage(lab, cases, options.search, self.progress)
+            return lab_check.check(lab, cases, words, options.matrix, options.jobs, self.progress)
 
     def _write_autograder(self, lab: GradedLab, cases: list[Case]) -> int:
         from ovid_grader.commands import autograder
@@ -153,7 +167,9 @@ class Grading:
 
     def _grade_submission(self, choice: lab_choice.Choice, selection: Selection, tests: str) -> int:
         call, lab = self.call, choice.lab
-        with given_submission.opened(self.options.submission or lab.solution, lab.required()) as given:
+        with given_submission.opened(
+            self.options.submission or lab.solution, given_submission.markers(lab)
+        ) as given:
             lab_choice.check_unpacked(self.options, choice, given.folder)
             for note in given.notes:
                 self.progress.note(note)

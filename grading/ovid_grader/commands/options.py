@@ -52,6 +52,7 @@ NOT_REPEATED = {
     "fail_fast",
     "failed",
     "explain_all",
+    "listing",
 }
 
 
@@ -281,6 +282,8 @@ def make_parser() -> argparse.ArgumentParser:
     limits.add_argument(
         "--limit", type=positive, default=120.0, metavar="SECONDS", help="time limit per test (default: 120)"
     )
+    # For the graders that a class or a check starts: the file with the tests that a run has reported.
+    limits.add_argument("--listing", help=argparse.SUPPRESS)
     limits.add_argument(
         "--build-limit",
         type=positive,

@@ -153,6 +153,7 @@ class SingleRun:
             dropped=self.lab.dropped(),
             commands=self.lab.commands(),
             unlisted=self.lab.unlisted(),
+            is_for_hosts=isinstance(self.lab, SystemLab),
         )
 
     def _is_own(self) -> bool:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ovid_grader import GRADER
-from ovid_grader.judge.findings import ENDED_EARLY
+from ovid_grader.judge.findings import ENDED_EARLY, REAL_TIME
 from ovid_grader.judge.run import NOT_RUN, WRONG
 from ovid_master.system.text import printable
 
@@ -25,6 +25,7 @@ class Verdict:
     promises: tuple[str, ...] = ()
     trouble: str = ""  # why the test did not run
     early_ends: tuple[str, ...] = ()  # of the search's scripts
+    fallbacks: tuple[str, ...] = ()  # why a run in real time has replaced that in virtual time
 
 
 def grade(options: list[str], submission: str | None, tests: list[str]) -> dict[str, Verdict]:
@@ -66,4 +67,5 @@ def _verdict(test: str, result: dict[str, Any] | None, printed: str) -> Verdict:
         return Verdict(NOT_RUN, trouble=f"{test} did not run: {printable(said[-1])}")
     promises = tuple(each["promise"] for each in result["findings"] if each["promise"])
     early_ends = tuple(each["text"] for each in result["findings"] if each["kind"] == ENDED_EARLY)
-    return Verdict(result["verdict"], result["remark"], promises, early_ends=early_ends)
+    fallbacks = tuple(each["text"] for each in result["findings"] if each["kind"] == REAL_TIME)
+    return Verdict(result["verdict"], result["remark"], promises, early_ends=early_ends, fallbacks=fallbacks)

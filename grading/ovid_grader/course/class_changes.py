@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 
 from ovid_grader.course.class_records import Change, Outcome, Record, Setup
@@ -10,19 +11,32 @@ from ovid_grader.judge.checks import NOT_RUN, Check
 from ovid_grader.lab.cases import Case
 
 NEW_UPLOAD = "the upload"
+NO_TEST, RELISTED = "no longer a test", "the tests and their weights are now those that a run reports"
 
 
-def with_change(record: Record, earlier: Record | None, cases: list[Case]) -> Record:
-    """`record` with the list of the changes so far, and with its own if a verdict differs from `earlier`."""
+def with_change(
+    record: Record, earlier: Record | None, cases: list[Case], former: Sequence[Case] = ()
+) -> Record:
+    """`record` with the list of the changes so far, and with its own if a verdict differs from `earlier`.
+
+    `former` are the tests, with their points, that the lab had before it learned them from a run.
+    """
     if earlier is None:
         return record
     changes = [*earlier.changes, *(each for each in record.changes if each not in earlier.changes)]
     verdicts = {case.name: (_verdict(earlier, case), _verdict(record, case)) for case in cases}
     tests = {name: [old, new] for name, (old, new) in verdicts.items() if old != new}
-    is_comparable = earlier.build_failure or any(case.name in earlier.outcomes for case in cases)
-    if tests and is_comparable and not record.problem:
-        scores = (_score(earlier, cases), _score(record, cases))
-        changes.append(Change(record.graded_at, *scores, tests, differences(earlier, record, list(tests))))
+    is_relisted = bool(former) and earlier.predates_listing()
+    old_cases = [*former] if is_relisted else cases
+    if is_relisted:
+        gone = [case for case in former if case.name in earlier.outcomes and case.name not in verdicts]
+        tests |= {case.name: [_verdict(earlier, case), NO_TEST] for case in gone}
+    is_comparable = earlier.build_failure or any(case.name in earlier.outcomes for case in old_cases)
+    scores = (_score(earlier, old_cases), _score(record, cases))
+    if (tests or (is_relisted and scores[0] != scores[1])) and is_comparable and not record.problem:
+        reasons = differences(earlier, record, list(tests))
+        reasons += [RELISTED] * (is_relisted and NEW_UPLOAD not in reasons)
+        changes.append(Change(record.graded_at, *scores, tests, reasons))
     if earlier.submission_hash == record.submission_hash and earlier.setup_hash != record.setup_hash:
         record = replace(record, regraded_because=setup_differences(earlier.setup, record.setup))
     return replace(record, changes=changes)
@@ -89,7 +103,9 @@ def _differing(old: dict[str, str], new: dict[str, str]) -> list[str]:
 def _verdict(record: Record, case: Case) -> str:
     if record.build_failure:
         return "build failed"
-    return record.outcomes[case.name].verdict if case.name in record.outcomes else NOT_RUN
+    if (outcome := record.outcomes.get(case.name)) is None:
+        return NOT_RUN
+    return outcome.verdict + f", with {outcome.credit * 100:g} % of its points" * bool(outcome.credit)
 
 
 def _score(record: Record, cases: list[Case]) -> float | None:
@@ -99,4 +115,4 @@ def _score(record: Record, cases: list[Case]) -> float | None:
         return 0.0
     if any(outcome.verdict == NOT_RUN for _, outcome in outcomes):
         return None
-    return sum(case.points for case, outcome in outcomes if outcome.is_correct)
+    return sum(outcome.score(case) for case, outcome in outcomes)

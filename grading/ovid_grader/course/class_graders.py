@@ -110,6 +110,7 @@ class Graders:
                 hash_test(case), test["verdict"], test["seconds"], clean("\n".join(texts)), _flakiness(test)
             )
             outcome.checks, outcome.conditions = checks, {**self.conditions, **report["conditions"]}
+            outcome.credit = test.get("credit", 0.0)
             if test["failed_run"]:
                 outcome.failed_run = replace(
                     self.replay, test=case.name, hash=checks.hash, **test["failed_run"]

@@ -115,5 +115,5 @@ def grade_of(
         key, points = entry.student.key, number(sum(case.points for case in withheld))
         cause = f"{points} points need your decision, --unsearched {key}=pass or {key}=fail"
         return Grade(entry, UNDECIDED, cause, None, outcomes)
-    points = sum(case.points for case in cases if outcomes[case.name].is_correct)
+    points = sum(outcomes[case.name].score(case) for case in cases)
     return Grade(entry, GRADED, "", points, outcomes)

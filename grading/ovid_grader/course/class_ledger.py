@@ -25,6 +25,7 @@ class Ledger:
     cases: list[Case]
     has_ovids_tests: bool  # whether the tests come with ovid, so that an upgrade can change them
     changed: set[str] = field(default_factory=set)  # the keys of the students whose verdicts this run changed
+    former: list[Case] = field(default_factory=list)  # see `class_changes.with_change`
 
     def fresh(self, entry: Entry) -> Record:
         """A record without outcomes."""
@@ -97,7 +98,9 @@ class Ledger:
     def add(self, entry: Entry, record: Record) -> str:
         """Stores a record. Returns a remark if it has other runs of the same upload than the one before."""
         earlier = self._last_complete(entry)
-        added = class_changes.with_change(self._with_other_tests(record, earlier), earlier, self.cases)
+        added = class_changes.with_change(
+            self._with_other_tests(record, earlier), earlier, self.cases, self.former
+        )
         self.records.add(entry.student.key, added)
         if earlier is None:
             return ""
@@ -153,7 +156,7 @@ class Ledger:
         others = {
             name: each.carried_from(earlier.setup) if is_other else each
             for name, each in earlier.outcomes.items()
-            if name not in own
+            if name not in own and not (self.former and earlier.predates_listing())
         }
         return replace(record, outcomes={**others, **record.outcomes})
 

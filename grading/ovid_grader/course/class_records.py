@@ -4,7 +4,8 @@
 where nothing is ever changed. A verdict counts while the hashes of its submission and its test match. The hash of the
 setup only tells a rerun what to grade again. Points are not stored, so changing them needs no regrading.
 
-Format 1, which ovid 0.2.0 and 0.3.0 wrote, lacks the fields that say how a verdict was reached.
+Format 1, which ovid 0.2.0 and 0.3.0 wrote, lacks the fields that say how a verdict was reached. Only a record
+with partial credit has format 3, which adds that field.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.report.report_files import write_whole
 
-FORMAT = 2
+FORMAT, FORMAT_WITH_CREDIT = 2, 3
+# Among the conditions of an outcome whose lab has learned its tests from a run.
+LISTED = {"the list of tests": "from a run"}
 FOLDER, EARLIER = "records", "earlier"
 
 
@@ -70,6 +73,7 @@ class Outcome:
     failed_run: ReplayFile | None = None
     is_carried: bool = False  # whether its setup differs from that of its record
     code: str = ""  # if it is carried, the `Setup.code` that gave it; format 1 has none
+    credit: float = 0.0  # the part of its points that a wrong test earns
 
     @staticmethod
     def from_json(values: dict[str, Any]) -> Outcome:
@@ -97,6 +101,10 @@ class Outcome:
     def is_correct(self) -> bool:
         """Whether the test earns its points."""
         return self.verdict == CORRECT
+
+    def score(self, case: Case) -> float:
+        """The points that it earns."""
+        return case.points if self.is_correct else case.points * self.credit
 
 
 @dataclass
@@ -128,6 +136,20 @@ class Record:
     def lacking(self) -> frozenset[Check]:
         """The checks that some test missed because its machine did not have them."""
         return frozenset(check for outcome in self.outcomes.values() for check in outcome.lacking)
+
+    def predates_listing(self) -> bool:
+        """Whether it has verdicts, none of which is for a test that a run has named."""
+        conditions = (outcome.conditions for outcome in self.outcomes.values())
+        return bool(self.outcomes) and all(LISTED.keys().isdisjoint(each) for each in conditions)
+
+    def to_json(self) -> dict[str, Any]:
+        """In the earliest format that can hold it."""
+        values = asdict(self)
+        if any(outcome.credit for outcome in self.outcomes.values()):
+            return {"format": FORMAT_WITH_CREDIT, **values}
+        for outcome in values["outcomes"].values():
+            del outcome["credit"]
+        return {"format": FORMAT, **values}
 
     def outcome_of(self, case: Case) -> Outcome | None:
         """The test's outcome, unless the test has changed since."""
@@ -169,7 +191,7 @@ class Records:
                 if not earlier or earlier[-1].read_bytes() != data:
                     folder.mkdir(parents=True, exist_ok=True)
                     write_whole(str(folder / f"{int(earlier[-1].stem) + 1 if earlier else 1}.json"), data)
-            write_whole(str(latest), json.dumps({"format": FORMAT, **asdict(record)}, indent=1).encode())
+            write_whole(str(latest), json.dumps(record.to_json(), indent=1).encode())
         except OSError as error:
             raise UsageError(f"cannot write {latest}: {error.strerror}") from error
 
@@ -183,7 +205,7 @@ class Records:
         try:
             with open(path, encoding="utf-8") as file:
                 values = json.load(file)
-            if values.pop("format") not in (1, FORMAT):
+            if values.pop("format") not in (1, FORMAT, FORMAT_WITH_CREDIT):
                 raise UsageError(
                     f"{path} was written by a later version of ovid; upgrade, or use another folder"
                 )

@@ -106,8 +106,9 @@ def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
             parts += [_explained(*pair, is_open=pairs is failed and pair is pairs[0]) for pair in pairs]
     if hidden:
         won = [case for case in hidden if grade.outcomes[case.name].is_correct]
-        points = [number(sum(case.points for case in each)) for each in (won, hidden)]
-        text = f"{len(won)} of {len(hidden)} passed, for {points[0]} of {points[1]} points."
+        score = number(sum(grade.outcomes[case.name].score(case) for case in hidden))
+        points = number(sum(case.points for case in hidden))
+        text = f"{len(won)} of {len(hidden)} passed, for {score} of {points} points."
         parts += [tag("h2", "Hidden tests"), tag("p", text)]
     if passed:
         rows = [[case.name, str(number(case.points)), f"{outcome.seconds:.1f} s"] for case, outcome in passed]
@@ -116,7 +117,7 @@ def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
 
 
 def _explained(case: Case, outcome: Outcome, is_open: bool) -> Html:
-    score = UNDECIDED if outcome.verdict == NOT_RUN else number(case.points if outcome.is_correct else 0)
+    score = UNDECIDED if outcome.verdict == NOT_RUN else number(outcome.score(case))
     name = tag("b", case.name, class_="good" if outcome.is_correct else "bad")
     parts = [
         tag("summary", name, tag("span", f" {score} of {number(case.points)} points", class_="soft")),

@@ -12,6 +12,7 @@ from ovid_grader.intake import archives, class_export, scripts, uploads
 from ovid_grader.intake.students import PLAIN, Attempt
 from ovid_grader.lab import patches
 from ovid_grader.lab.cases import UsageError
+from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.sandbox.work_folder import WorkFolder
 
 # A student may upload the same work twice. This many copies, or archives side by side, suggest a class.
@@ -38,7 +39,7 @@ def opened(path: str, programs: list[str]) -> Iterator[Given]:
             yield Given(str(copy), patch=patch)
         return
     folder = None if os.path.isfile(path) else find_submission(path)
-    names = [*scripts.SCRIPTS, *programs]
+    names = [*scripts.SCRIPTS, *uploads.signs(programs)]
     if folder is not None and any(os.path.isfile(os.path.join(folder, name)) for name in names):
         yield Given(folder)
         return
@@ -79,6 +80,12 @@ def _prepared(path: str, attempt: Attempt, programs: list[str], entries: list[st
             f"{path} holds {prepared.copies} submissions; name one, or grade them all with --class"
         )
     return Given(prepared.folder, prepared.notes)
+
+
+def markers(lab: GradedLab) -> list[str]:
+    """The `programs` by which `uploads.prepare` finds a submission of a lab."""
+    is_compiled = scripts.BUILD in lab.files and bool(lab.programs) and not lab.sources
+    return lab.required() + [uploads.BUILT] * is_compiled
 
 
 def find_submission(folder: str) -> str:

@@ -15,6 +15,7 @@ class Toolchain(NamedTuple):
 
     programs: tuple[str, ...]
     packages: tuple[str, ...]  # of Debian and Ubuntu
+    wheels: tuple[str, ...] = ()  # for pip
 
 
 _C = Toolchain(("cc", "gcc", "c++", "g++", "make"), ("build-essential",))
@@ -28,6 +29,9 @@ LANGUAGES = {
     "javascript": Toolchain(("node", "npm"), ("nodejs", "npm")),
 }
 PYTEST = Toolchain(("pytest",), ("python3-pytest",))
+GRADESCOPE_UTILS = Toolchain(("pip3",), ("python3-pip",), ("gradescope-utils",))
+# The modules that run a suite, each with the name of its package.
+RUNNER_MODULES = {"pytest": "pytest", "gradescope_utils": "gradescope-utils"}
 # Any other name is more likely a typing mistake, or a program that the build failed to make.
 PROGRAMS = {program for each in LANGUAGES.values() for program in each.programs} | {
     *("clang", "clang++", "cmake", "mvn", "gradle", "ant", "kotlinc", "scala", "scalac", "sbt", "dotnet"),
@@ -49,10 +53,10 @@ PROGRAMS = {program for each in LANGUAGES.values() for program in each.programs}
 }
 # What suites run besides.
 TOOLS = {"pytest", "curl", "docker"}
-# How shells, rustc, env, make and Python report a program that is not on the PATH.
+# How shells, rustc, env, make, Go and Python report a program that is not on the PATH.
 NOT_FOUND = re.compile(
     r"(?:^|[ `])([\w+]+)`?:? (?:command )?not found|(?:env|make(?:\[\d+\])?): \W?([\w+]+)\W?: No such file"
-    r"|command not found: ([\w+]+)|No such file or directory: '([\w+]+)'",
+    r"|command not found: ([\w+]+)|No such file or directory: '([\w+]+)'|exec: \W([\w+]+)\W: executable file not",
     re.MULTILINE,
 )
 # The interpreter of a script, and the program that a shell script certainly becomes.
@@ -66,12 +70,12 @@ def missing_in_output(output: str, is_installed: Callable[[str], bool]) -> str |
 
 
 def missing_in_suite(output: str, files: Files, is_installed: Callable[[str], bool]) -> str | None:
-    """The program for want of which a suite failed, if the lab's own files name it."""
-    for name in sorted({"".join(groups) for groups in NOT_FOUND.findall(output)} & (PROGRAMS | TOOLS)):
+    """The program for want of which a suite failed: a compiler, or a tool that the lab's own files name."""
+    for name in sorted({"".join(groups) for groups in NOT_FOUND.findall(output)} & TOOLS):
         word = re.compile(rf"(?<!\w){re.escape(name)}(?!\w)")
         if not is_installed(name) and any(word.search(file.text) for file in files.values()):
             return name
-    return None
+    return missing_in_output(output, is_installed)
 
 
 def missing_for_script(path: str, is_installed: Callable[[str], bool]) -> str | None:

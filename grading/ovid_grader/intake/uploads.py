@@ -23,6 +23,9 @@ from ovid_master.system.text import printable
 __all__ = ["Ambiguous", "Prepared", "Unusable", "may_hold_submission", "prepare", "without_number"]
 
 NESTED_ARCHIVES_MAX = 4
+# Among the `programs`, it says that the lab's build makes them. An upload without them is then found by these files.
+BUILT = "*"
+PROJECT_FILES = ("Makefile", "makefile", "CMakeLists.txt", "go.mod", "Cargo.toml", "pom.xml", "package.json")
 # Canvas renames a second process to process-1 and lab.tar.gz to lab-1.tar.gz. From the eighth, it appends a UUID.
 NUMBERED = re.compile(r"(.+?)-(?:[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{1,2})((?:\.\w+)*)")
 
@@ -71,8 +74,13 @@ def prepare(attempt: Attempt, target: str, programs: list[str], name: str = "sub
 
 def may_hold_submission(folder: str, programs: list[str]) -> bool:
     """Whether there is an archive, a `build` or one of the programs anywhere in a folder."""
-    found = _search(folder, {scripts.BUILD, *programs}, set())
+    found = _search(folder, {scripts.BUILD, *signs(programs)}, set())
     return any(is_root or archives.SUFFIX.search(path) for path, is_root in found)
+
+
+def signs(programs: list[str]) -> list[str]:
+    """The files that show that a folder is a submission."""
+    return [*programs, *PROJECT_FILES] if BUILT in programs else programs
 
 
 def without_number(name: str) -> str:
@@ -199,12 +207,15 @@ class _Upload:
         os.unlink(aside)
 
     def _choose(self, found: list[str]) -> str:
-        if not found and not self.programs and any(_files(self.folder)):
+        if not found and BUILT in self.programs:
+            found = [path for path, is_root in _search(self.folder, set(PROJECT_FILES), set()) if is_root]
+        if not found and (not self.programs or BUILT in self.programs) and any(_files(self.folder)):
             return _unwrapped(self.folder)
         if not found:
             files = [self._shown(path) for path in _files(self.folder)]
+            names = [name for name in (scripts.BUILD, *self.programs) if name != BUILT]
             raise Unusable(
-                f"it has no file named {' or '.join([scripts.BUILD, *self.programs])}; "
+                f"it has no file named {' or '.join(names)}; "
                 + (f"it contains {scripts.listed(files)}" if files else "it is empty")
             )
         if len(found) > 1:

@@ -46,12 +46,15 @@ class BuildCache:
     def keep(self, built: str) -> None:
         """Takes the caches from a finished build."""
         names = [GO, CARGO] if Path(built, "Cargo.toml").exists() else [GO]
+        # The links lead to the shared library, which the next build gets anyway, and which may be gone by then.
+        if not Path(built, GO).is_symlink():
+            for path in Path(built, GO).glob("??/*-d"):
+                if path.is_symlink() and not path.parent.is_symlink():
+                    path.unlink()
         folders = [path for name in names if (path := Path(built, name)).is_dir() and not path.is_symlink()]
         if folders:
             with contextlib.suppress(OSError, TooLarge):
                 self._replace(folders)
-        if Path(built, GO) in folders:
-            remove_tree(os.path.join(built, GO))
 
     def _replace(self, folders: list[Path]) -> None:
         self.path.parent.mkdir(mode=0o700, exist_ok=True)

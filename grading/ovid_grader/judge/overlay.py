@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 from ovid_grader.lab.lab_files import Files
 from ovid_grader.sandbox.work_folder import remove_tree
+
+PYTEST_FILES = ("pytest.ini", ".pytest.ini", "pytest.toml", ".pytest.toml")
+SHARED_SETTINGS = ("pyproject.toml", "tox.ini", "setup.cfg")
+PYTEST_SECTION = re.compile(rb"^((?:\xef\xbb\xbf)?[ \t]*\[ *(?:tool[.:])?)pytest(?= *[].])", re.MULTILINE)
 
 
 def write(files: Files, tree: str, uid: int | None) -> list[str]:
@@ -43,6 +48,17 @@ def drop(patterns: tuple[str, ...], kept: set[str], tree: str) -> list[str]:
     for name in dropped:
         os.unlink(os.path.join(tree, name))
     return dropped
+
+
+def disable_pytest_settings(kept: set[str], tree: str) -> None:
+    """Makes pytest ignore all files with settings, except those in `kept`. Other tools may still need them."""
+    drop(PYTEST_FILES, kept, tree)
+    for parent, _, names in os.walk(tree):
+        for path in (Path(parent, name) for name in names if name in SHARED_SETTINGS):
+            if not path.is_symlink() and os.path.relpath(path, tree) not in kept:
+                text, count = PYTEST_SECTION.subn(rb"\1ignored-pytest", path.read_bytes())
+                if count:
+                    path.write_bytes(text)
 
 
 def _has(path: Path, data: bytes) -> bool:

@@ -11,7 +11,7 @@ from ovid_grader.sandbox.order import Outcome
 from ovid_master.system.text import printable
 from ovid_master.trace import report
 
-TOO_SLOW = "the run took too much real time, because the servers compute a lot or the machine is overloaded"
+TOO_SLOW = "the run took too much real time, because the servers compute a lot"
 
 
 @dataclass(frozen=True)

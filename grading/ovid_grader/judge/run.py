@@ -37,6 +37,7 @@ from ovid_grader.lab.lab_folder import ScriptLab
 from ovid_grader.lab.lab_model import GENERATED
 from ovid_grader.lab.maelstrom_lab import MaelstromLab
 from ovid_grader.lab.system_lab import SystemLab
+from ovid_master.trace import report
 
 __all__ = ["CORRECT", "NOT_RUN", "TESTERS", "WRONG", "Result", "Runner", "merge"]
 
@@ -62,11 +63,17 @@ class Result:
     checks: Checks = field(default_factory=Checks)
     failed: Case | None = None  # with the script and the seed of the run that failed
     shown: Case | None = None  # selects the run in virtual time that the page shows
+    credit: float = 0.0  # the part of its points that a wrong test earns
+
+    @property
+    def share(self) -> float:
+        """The part of its points that the test earns."""
+        return 1.0 if self.verdict == CORRECT else self.credit
 
     @property
     def score(self) -> float:
         """Points earned."""
-        return self.case.points if self.verdict == CORRECT else 0.0
+        return self.case.points * self.share
 
     def line(self) -> str:
         """The one line of a test."""
@@ -74,7 +81,8 @@ class Result:
             cause = "" if self.checks.is_inconclusive else ", because its search did not finish"
             reason = f" (undecided{cause})" * self.checks.is_withheld
             return f"{self.case.name} {self.verdict}{reason}"
-        return f"{self.case.name} {self.verdict} ({self.seconds:.1f} s{self.remark})"
+        credit = f"; {self.score:g} of {self.case.points:g} points" * bool(self.credit)
+        return f"{self.case.name} {self.verdict} ({self.seconds:.1f} s{self.remark}{credit})"
 
     def text(self) -> str:
         """The line with the findings."""
@@ -115,7 +123,9 @@ class Runner:
         if why and first.is_unsafe:
             first.findings += notes(*first.despite())
             return first
-        if why is None and not first.correct:
+        # A flood is counted, so no other run can excuse it.
+        is_flood = first.cause is not None and first.cause.kind == report.FLOOD
+        if why is None and not first.correct and not is_flood:
             second = self.tester.attempt(case, pace, limit_seconds)
             if second.interrupted or not second.did_run or second.virtual is None:
                 self._drop_traces(second if first.is_unsafe else first)
@@ -192,6 +202,8 @@ class Runner:
                 self.settings.traces.forget(case.name)
             first = self._trusted_attempt(case, self.settings.pace)
             calls = [] if first.interrupted else self._calls.explain(case, first)
+            if not (first.correct or first.interrupted) and first.did_run:
+                first = self._reconsidered(case, first)
             if first.interrupted or not first.did_run:
                 findings = [self._interruption()] if first.interrupted else first.findings + calls
                 return self._keep_files(Result(case, NOT_RUN, findings=findings, came=first.came), first)
@@ -230,6 +242,12 @@ class Runner:
             self.running.discard(case.name)
             self._drop_traces(first)
             self._drop_traces(second)
+
+    def _reconsidered(self, case: Case, first: Attempt) -> Attempt:
+        counting = self.tester.reconsider(case, first)
+        if counting is not first:
+            self._drop_traces(first)
+        return counting
 
     def _checks(self, case: Case, attempt: Attempt) -> Checks:
         """The checks of a test whose own script has run."""
@@ -371,6 +389,7 @@ class Runner:
             1,
             wrong_runs,
             attempt.seconds,
+            credit=attempt.credit,
         )
 
     def _apply_rerun(self, result: Result, first: Attempt, second: Attempt) -> Attempt:
@@ -478,6 +497,7 @@ def merge(case: Case, results: list[Result], repeat: int = 1) -> Result:
     merged = Result(case, shown.verdict, statistics.median(result.seconds for result in ran))
     merged.findings, merged.came = shown.findings, shown.came
     merged.checks, merged.failed, merged.shown = shown.checks, shown.failed, shown.shown
+    merged.credit = min((result.credit for result in wrong), default=0.0)
     merged.runs, merged.wrong_runs = len(ran), len(wrong)
     merged.seconds_max = max(result.seconds for result in ran)
     merged.remark = f", median of {len(ran)} runs" + (f"; {len(wrong)} of them wrong" if wrong else "")

@@ -2,6 +2,9 @@
 
 The folder that was handed in is only read. With namespaces or tracing it appears under its own path; without
 either it is copied to a folder whose neighbours are links to the real neighbours, so that relative paths still work.
+
+For `ovid test`, it is built where a host has it, in /tmp/node. Without namespaces, the hosts also have it at the path
+of the build.
 """
 
 from __future__ import annotations
@@ -17,14 +20,15 @@ from dataclasses import dataclass, field, replace
 
 from ovid_grader import MASTER
 from ovid_grader.intake import scripts, toolchains
-from ovid_grader.judge import build_cache, cargo, outside, overlay
+from ovid_grader.judge import build_cache, cargo, go_cache, outside, overlay
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.findings import BUILD_FAILED, Blame, Finding
+from ovid_grader.judge.go_cache import GoCache
 from ovid_grader.judge.verdict import limit_text
 from ovid_grader.lab.lab_files import Files
 from ovid_grader.sandbox import cgroups, concealment, container, environment, ovid_program
 from ovid_grader.sandbox.isolation import Isolation, readable_by_others
-from ovid_grader.sandbox.order import HOSTS_FOLDER, MIB, Finished, Limits, Order
+from ovid_grader.sandbox.order import HOSTS_FOLDER, MIB, NODE_FOLDER, Finished, Limits, Order
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
 from ovid_grader.sandbox.work_folder import WorkFolder, remove_tree
@@ -35,6 +39,8 @@ from ovid_master.system.mounts import Surroundings
 from ovid_master.system.text import printable
 
 NEIGHBOURS_MAX = 500
+# The name of every tree that a sandbox starts in, and that of the servers' files beside a suite.
+NODE, SERVERS = os.path.basename(NODE_FOLDER), "upload"
 # The usual places of secrets in a home folder, which nothing in a sandbox needs.
 SECRETS = [
     ".ssh",
@@ -88,6 +94,8 @@ class Submission:
     dropped: tuple[str, ...] = ()
     commands: str = ""
     unlisted: list[str] = field(default_factory=list)
+    is_for_hosts: bool = False  # whether `ovid test` runs it
+    test_place: str = ""  # without namespaces or tracing: the folder that each sandbox gets in turn
     # See upload_images.py.
     image_folder: str | None = None
     image_flags: list[str] = field(default_factory=list)
@@ -104,7 +112,10 @@ class Submission:
         self.resources.callback(self.work_folder.close)
         # Others may pass through, to what is theirs, but not look around.
         os.chmod(self.work, 0o711)
-        self.built = os.path.join(self.work, "built")
+        self.built = self.new_tree()
+        self.test_place = self.test_place or os.path.join(self.work, "test")
+        self.missing_compiler: str | None = None  # that the build has called, although it has not failed
+        self._go_cache = ""  # the shared one, once a tree has links into it
         self.ovid = ovid_program.OvidProgram()
         variables = self.variables()
         self.view = concealment.Concealment()
@@ -132,6 +143,22 @@ class Submission:
         """Remove everything that was laid out."""
         self.resources.close()
 
+    @property
+    def shown_folder(self) -> str:
+        """Where a sandbox has the submission."""
+        if self.isolation.mode == "namespaces" or self.isolation.is_traced:
+            return NODE_FOLDER if self.is_for_hosts else self.folder
+        return os.path.join(
+            self.test_place, "place", NODE if self.is_for_hosts else os.path.basename(self.folder)
+        )
+
+    def new_tree(self) -> str:
+        """The path for a folder that a sandbox can start in. No sandbox can guess it."""
+        parent = os.path.join(tempfile.mkdtemp(dir=self.work), "tree")
+        os.mkdir(parent)
+        os.chmod(parent, 0o755)
+        return os.path.join(parent, NODE)
+
     def build(
         self,
         limits: Limits,
@@ -148,6 +175,7 @@ class Submission:
         self._timeout = (
             ("--run-limit", Blame.ENVIRONMENT) if is_cut_short else ("--build-limit", Blame.SUBMISSION)
         )
+        limits = replace(limits, counts_cpu=not is_cut_short)
         self.build_settings = limits, network, is_cut_short
         if trusted:
             self._check_script(self.folder, "build")
@@ -157,12 +185,38 @@ class Submission:
             self.notes.append("build is missing, so nothing was built")
             self._copy(self.folder, self.built)
         else:
-            if limits.seconds is None:
-                limits = replace(limits, seconds=BUILD_SECONDS)
-            self._build_in_sandbox(container.fit(limits, self.memory_max), network, on_line)
+            self._build_in_sandbox(self.build_limits(), network, on_line)
         # Not before: `build` may have made them.
         for name in self._programs():
             self._check_script(self.built, name)
+
+    def build_limits(self) -> Limits:
+        """Those of a sandbox that compiles."""
+        limits = self.build_settings[0]
+        return container.fit(replace(limits, seconds=limits.seconds or BUILD_SECONDS), self.memory_max)
+
+    def lend_go_cache(self, tree: str, on_line: Callable[[str], None] = lambda line: None) -> None:
+        """Gives a tree with Go code a cache that has the standard library."""
+        program = shutil.which("go", path=self.variables()["PATH"])
+        packages, commands = go_cache.needs(tree, self.commands) if program else (set(), set())
+        if program is None or not packages:
+            return
+
+        def run(script: str, work: str) -> str | None:
+            on_line("compiling Go's standard library for all uploads")
+            order = self._order(work, self.build_limits())
+            order.command, order.keep = ["/bin/sh", "-c", script], os.path.join(os.path.dirname(work), "done")
+            return order.keep if self._run(order).outcome.status == 0 else None
+
+        work, uid = self.new_tree(), self.isolation.uid
+        with contextlib.suppress(OSError):
+            (path := GoCache.folder(program)).mkdir(parents=True, exist_ok=True)
+            can_link = self.isolation.mode == "namespaces" or uid is None or readable_by_others(str(path))
+            self._go_cache = str(path) if can_link else ""
+            cache = GoCache(path, uid, can_link)
+            cache.extend(packages, commands, work, run)
+            cache.lend(tree)
+        remove_tree(os.path.dirname(work))
 
     @contextlib.contextmanager
     def rebuilt(self, supplied: Files) -> Iterator[Submission]:
@@ -186,26 +240,38 @@ class Submission:
         return not has_build and all(program is not None for program in programs)
 
     def _build_in_sandbox(self, limits: Limits, network: bool, on_line: Callable[[str], None]) -> None:
-        source = os.path.join(self.work, "source")
+        source = self.new_tree()
         self._copy(self.folder, source)
         self._check_script(source, "build")
         if self.cache:
             self.cache.restore(source, self.isolation.uid)
+        self.lend_go_cache(source, on_line)
         order = self._order(source, limits)
+        if order.joins_temporary:
+            # The build may name its files by their real path, and those of --show by a relative one.
+            order.needed.append(self.folder)
+            for path in self.shown:
+                if os.path.dirname(path) == os.path.dirname(self.folder) and not path.endswith(
+                    ("/home", f"/{NODE}")
+                ):
+                    os.symlink(path, os.path.join(os.path.dirname(source), os.path.basename(path)))
         order.network = network
         order.command = [os.path.join(order.folder, "build")]
         order.keep = self.built
         if self.cache:
-            seen = self.folder if self.isolation.is_traced else order.folder
-            order.environment["GOCACHE"] = os.path.join(seen, build_cache.GO)
+            order.environment["GOCACHE"] = os.path.join(self.shown_folder, build_cache.GO)
         finished = self._run(order, on_line)
         problem = self._build_problem(finished, limits, network)
         if problem is not None:
             text, blame = problem
             raise BuildFailed("\n".join([text, *self.remarks]), blame)
+        output = (finished.stdout + finished.stderr).decode(errors="replace")
+        self.missing_compiler = toolchains.missing_in_output(output, self.is_installed)
         remove_tree(source)
         if self.cache:
             self.cache.keep(self.built)
+        if not os.path.islink(compiled := os.path.join(self.built, build_cache.GO)):
+            remove_tree(compiled)
         # The build may have changed the lab's files.
         self._supply(self.built)
 
@@ -267,15 +333,17 @@ class Submission:
         tree: str | None = None,
         console: Sequence[int] = (),
         variables: dict[str, str] | None = None,
+        keep: str | None = None,
     ) -> Finished:
         """ovid in place of the master. `arguments` gets the folders for temporary files, servers' errors and traces.
 
-        It starts in a copy of `tree`, or else of what was built.
+        It starts in a copy of `tree`, or else of what was built. After a success, that copy goes to `keep`.
         """
         order = self._order(tree or self.built, limits)
         order.stepper, order.traces, temporary = self.stepper, traces_to, order.environment["TMPDIR"]
         traces = traces_to and os.path.join(temporary, trace_files.FOLDER)
-        order.console_descriptors = list(console)
+        order.console_descriptors, order.keep = list(console), keep
+        order.explains_limit = self.is_for_hosts and keep is None
         order.environment.update(variables or {})
         if console:
             order.environment[SOURCES_VARIABLE] = self.folder
@@ -339,6 +407,8 @@ class Submission:
     def _check_script(self, tree: str, name: str) -> None:
         """The script is there and can start; otherwise its author is told why, and not what the kernel says."""
         path = scripts.locate(tree, self.folder, name)
+        if path is None and self.missing_compiler:
+            raise BuildFailed(f"build: {toolchains.explain(self.missing_compiler)}", Blame.ENVIRONMENT)
         if path is None:
             lacking = [each for each in self.unlisted if scripts.locate(tree, self.folder, each) is None]
             hint = (
@@ -433,13 +503,18 @@ class Submission:
         needed = [sys.prefix, sys.base_prefix, *self.ovid.needed, *self.view.shown, *self.shown]
         needed += environment.library_folders()
         needed += [self.image_folder] if self.image_folder else []
+        has_go_cache = os.path.isdir(os.path.join(tree, build_cache.GO))
+        needed += [self._go_cache] if self._go_cache and has_go_cache else []
         resolver = os.path.realpath("/etc/resolv.conf")
         needed += [resolver] if resolver.startswith("/run/") else []
         order.hidden, order.needed = self._hidden(), [*needed, self.master, *self._copies.values()]
         if self.isolation.mode == "namespaces":
             order.environment = self._environment("/tmp/home", RUN_FOLDER, "/tmp")
+            order.folder, order.joins_temporary = self.shown_folder, self.is_for_hosts
         else:
             self._lay_out(order, tree)
+        if has_go_cache:
+            order.environment["GOCACHE"] = os.path.join(self.shown_folder, build_cache.GO)
         order.output = os.path.join(order.private, "output") if order.private else OUTPUT_FOLDER
         if self.isolation.is_traced:
             places = {path: self._copies.get(path, path) for path in [*needed, "/run/current-system"]}
@@ -466,20 +541,22 @@ class Submission:
         """Without namespaces: a folder of the test's own, with the submission among its neighbours."""
         # Without tracing, a test must have the path of the build, which may have stored it.
         is_unique = self.isolation.is_traced
-        private = (
-            tempfile.mkdtemp(prefix="test-", dir=self.work) if is_unique else os.path.join(self.work, "test")
-        )
+        private = tempfile.mkdtemp(prefix="test-", dir=self.work) if is_unique else self.test_place
         place = os.path.join(private, "place")
         os.makedirs(place)
         for folder in (private, place):
             os.chmod(folder, 0o755)
-        name = os.path.basename(self.folder)
+        name = os.path.basename(self.shown_folder)
         parent = os.path.dirname(self.folder)
         hidden = {os.path.realpath(path) for path in self.hidden}
         neighbours = sorted(os.listdir(parent)) if os.access(parent, os.R_OK) else []
+        own_names = {name, os.path.basename(self.folder)}
+        if os.path.isdir(servers := os.path.join(os.path.dirname(tree), SERVERS)):
+            copy_tree(servers, os.path.join(place, SERVERS), self.isolation.uid, [])
+            own_names.add(SERVERS)
         for neighbour in neighbours[:NEIGHBOURS_MAX]:
             real = os.path.realpath(os.path.join(parent, neighbour))
-            if neighbour != name and real not in hidden:
+            if neighbour not in own_names and real not in hidden:
                 os.symlink(real, os.path.join(place, neighbour))
         for path in self.shown:
             # A lab's wrong submissions run its reference solution, two folders up.

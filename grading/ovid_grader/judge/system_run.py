@@ -1,43 +1,49 @@
-"""Runs one test of a lab with a system file: starts `ovid test` in a sandbox. system_verdict.py judges its report.
-
-The suite and the servers get separate folders, unless the suite itself runs the student's code. The files of hidden
-tests are only in the sandboxes of hidden tests, whose output no student sees.
-"""
+"""Runs one test of a lab with a system file: starts `ovid test` in a sandbox. system_verdict.py judges its report."""
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import shlex
+import shutil
 import tempfile
 import threading
+from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
 
 from ovid_grader.intake import toolchains
-from ovid_grader.judge import overlay, system_verdict
+from ovid_grader.judge import system_verdict
 from ovid_grader.judge.findings import REPEAT, for_operator, notes
-from ovid_grader.judge.submission import BuildFailed, Submission
+from ovid_grader.judge.second_opinion import WAITING_SECONDS, SecondOpinion
+from ovid_grader.judge.submission import SERVERS, BuildFailed, Submission
+from ovid_grader.judge.system_tree import Trees
+from ovid_grader.judge.system_verdict import Run
 from ovid_grader.judge.tester import NO_VISIT, Attempt, Settings, Tester, Visit
 from ovid_grader.judge.traces import MASTER_TRACE
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.system_lab import SystemCase, SystemLab
+from ovid_grader.sandbox.order import Limits
 from ovid_grader.sandbox.system_results import REPORT, STORE
-from ovid_grader.sandbox.view import copy_tree
 
-SUITE, SERVERS = "lab", "upload"
-NO_PYTEST = re.compile(r"No module named '?pytest\b")
+NO_MODULE = re.compile(r"No module named '?(\w+)")
+# What a suite needs to find its compiler or its modules, as the build does.
+OF_TOOLCHAINS = ("GOROOT", "GO111MODULE", "DOTNET_ROOT", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN", "NODE_PATH")
+NO_FILE = re.compile(r"not found|No such file")
 
 
 class SystemTester(Tester):
-    """The tester of the labs with a system file. Each test has its own runs."""
+    """The tester of the labs with a system file. Each test has its own runs, unless it shares those of its suite."""
 
     def __init__(self, lab: SystemLab, submission: Submission, settings: Settings) -> None:
         super().__init__(submission, settings)
-        self._lab = lab
+        self._lab, self._trees = lab, Trees(lab, submission)
+        self._opinion = SecondOpinion(self._on_linux, self._never_passes, self.settings.limits)
         self._lock = threading.Lock()
-        self._trees: dict[bool, str | BuildFailed] = {}  # for the visible and for the hidden tests
+        self._shared_locks: dict[object, threading.Lock] = defaultdict(threading.Lock)
+        self._shared: dict[object, Run] = {}
 
     def attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
         """One run of one test. The pace has no effect."""
@@ -57,83 +63,130 @@ class SystemTester(Tester):
         """Whether the test has further seeds, or crash points."""
         return isinstance(case, SystemCase) and (case.seeds > 1 or case.crash_points > 0)
 
+    def reconsider(self, case: Case, attempt: Attempt) -> Attempt:
+        """Asks Linux about a test that is only a suite."""
+        assert isinstance(case, SystemCase)
+        if case.seed is None or self._lab.needs_virtual_time(case):
+            return attempt
+        return self._opinion.ask(case, attempt)
+
+    def run_suite(self, case: SystemCase, flags: list[str]) -> Run | BuildFailed:
+        """One call of `ovid test`, which is on Linux if the case has no seed. Its files go with the submission."""
+        tree = self._trees.get(case.has_hidden_files)
+        return tree if isinstance(tree, BuildFailed) else self._run(case, tree, flags, self.settings.limits)
+
     def _attempt(self, case: Case, logs_calls: bool, visit: Visit = NO_VISIT) -> Attempt:
-        if not isinstance(case, SystemCase) or case.seed is None:
-            return Attempt.unavailable("this lab runs only its own tests, and only in virtual time")
-        tree = self._tree(case.has_hidden_files)
+        if not isinstance(case, SystemCase):
+            return Attempt.unavailable("this lab runs only its own tests")
+        tree = self._trees.get(case.has_hidden_files)
         if isinstance(tree, BuildFailed):
             return Attempt(False, 0.0, [tree.finding])
-        attempt = self._run(case, tree, logs_calls, visit)
+        if case.seed is None:
+            attempt = self._on_linux(case, replace(self.settings.limits, waiting_seconds=WAITING_SECONDS))
+        else:
+            flags = (
+                ["--fail-fast"] * (not case.is_together)
+                + ["--syscall-log"] * logs_calls
+                + visit.flags.words()
+            )
+            run = self._run(case, tree, flags, visit.limits(self.settings.limits), visit)
+            attempt = system_verdict.judge(case, run, self._lab)
+            attempt.traces = self._own_files(case, run) if visit is NO_VISIT else run.folder
         if not attempt.correct and visit is NO_VISIT:
             said = "\n".join(finding.text for finding in attempt.findings)
             if program := self._missing_program(said):
                 return replace(Attempt.unavailable(toolchains.explain(program)), traces=attempt.traces)
-            command = shlex.join(["ovid", "test", case.system, *_arguments(case)])
             attempt.findings += notes(*self.submission.remarks)
-            attempt.findings.append(
-                for_operator(REPEAT, f"to search without the grader, after a build: {command}")
-            )
+            if case.seed is not None:
+                command = shlex.join(["ovid", "test", case.system, *_arguments(case)])
+                attempt.findings.append(
+                    for_operator(REPEAT, f"to search without the grader, after a build: {command}")
+                )
         return attempt
+
+    def _on_linux(self, case: SystemCase, limits: Limits) -> Attempt:
+        tree = self._trees.get(case.has_hidden_files)
+        if isinstance(tree, BuildFailed):
+            return Attempt(False, 0.0, [tree.finding])
+        return system_verdict.judge_on_linux(
+            case, self._run(replace(case, seed=None), tree, [], limits), self._lab
+        )
+
+    def _never_passes(self, case: SystemCase, seeds: int) -> bool:
+        """Whether a test fails in so many seeds, from its own first one on, although no thread is held."""
+        tree, limits = self._trees.get(case.has_hidden_files), self.settings.limits
+        assert not isinstance(tree, BuildFailed) and limits.seconds is not None
+        more = replace(case, seeds=seeds, one_run=(_first_seed(case), f"--seeds={seeds}", "--crash-points=0"))
+        run = self._run(more, tree, ["--holds=0"], replace(limits, seconds=seeds * limits.seconds))
+        return system_verdict.never_passes(more, run)
 
     def _missing_program(self, said: str) -> str | None:
         """What the suite lacks on this machine. An upload can print anything, so the claim is checked."""
         files = self._lab.files | self._lab.hidden_files
-        if NO_PYTEST.search(said) and any("pytest" in file.text for file in files.values()):
-            command = ["/bin/sh", "-c", "cd / && python3 -c 'import pytest'"]
-            if self.submission.run_program(self.settings.limits, command, "").outcome.status == 1:
-                return "pytest"
+        for module in sorted(toolchains.RUNNER_MODULES.keys() & NO_MODULE.findall(said)):
+            if any(module in file.text for file in files.values()):
+                command = ["/bin/sh", "-c", f"cd / && python3 -c 'import {module}'"]
+                if self.submission.run_program(self.settings.limits, command, "").outcome.status == 1:
+                    return toolchains.RUNNER_MODULES[module]
+        if self.submission.missing_compiler and NO_FILE.search(said):
+            return self.submission.missing_compiler
         return toolchains.missing_in_suite(said, files, self.submission.is_installed)
 
-    def _run(self, case: SystemCase, tree: str, logs_calls: bool, visit: Visit) -> Attempt:
+    def _run(
+        self, case: SystemCase, tree: str, flags: list[str], limits: Limits, visit: Visit = NO_VISIT
+    ) -> Run:
+        words = [
+            "test",
+            case.system,
+            *_arguments(case),
+            "--for-grader",
+            "--jobs=1",
+            "--shrink-limit=0",
+            *flags,
+        ]
+        words += [f"--server-folder=../{SERVERS}"] * self._lab.has_servers(case) + self.submission.image_flags
+        words += [f"--variable={name}" for name in (*OF_TOOLCHAINS, *self.submission.kept_environment)]
+        if not case.is_together or visit is not NO_VISIT:
+            return self._start(words, tree, limits, visit)
+        key = (tree, *words)
+        with self._lock:
+            lock = self._shared_locks[key]
+        with lock:
+            if key not in self._shared:
+                self._shared[key] = self._start(words, tree, limits, visit)
+            return self._shared[key]
+
+    def _start(self, words: list[str], tree: str, limits: Limits, visit: Visit) -> Run:
         def command(temporary: str, _output: str, _traces: str | None) -> list[str]:
             store = os.path.join(temporary, STORE)
-            words = ["test", f"{SUITE}/{case.system}", *_arguments(case), "--for-grader", "--jobs=1"]
-            words += ["--fail-fast", "--shrink-limit=0", f"--store={store}", f"--json={store}/{REPORT}"]
-            words += [f"--server-folder={SERVERS}"] * self._lab.has_servers(case)
-            return words + self.submission.image_flags + ["--syscall-log"] * logs_calls + visit.flags.words()
+            return [*words, f"--store={store}", f"--json={store}/{REPORT}"]
 
-        results = Path(tempfile.mkdtemp(prefix="trace-", dir=self.submission.work))
-        finished = self.submission.run_ovid(
-            visit.limits(self.settings.limits), command, str(results), tree, visit.console
-        )
-        attempt = system_verdict.judge(case, finished, results, self.settings.limits, self._lab)
-        (results / REPORT).unlink(missing_ok=True)
+        folder = Path(tempfile.mkdtemp(prefix="trace-", dir=self.submission.work))
+        finished = self.submission.run_ovid(limits, command, str(folder), tree, visit.console)
+        report = {"error": finished.stderr.decode(errors="replace")}
+        with contextlib.suppress(OSError, ValueError):
+            # On Linux, the suite can write to the store.
+            report = json.loads(finished.stdout if "--on-linux" in words else (folder / REPORT).read_bytes())
+        if "--on-linux" in words and "error" in report:
+            with contextlib.suppress(OSError, ValueError):
+                report["build_failed"] = json.loads((folder / REPORT).read_bytes())["build_failed"]
+        (folder / REPORT).unlink(missing_ok=True)
         with contextlib.suppress(FileNotFoundError):
-            (results / "trace.jsonl").rename(results / MASTER_TRACE)
-        return replace(attempt, traces=str(results))
+            (folder / "trace.jsonl").rename(folder / MASTER_TRACE)
+        return Run(finished, limits, report, str(folder))
 
-    def _tree(self, has_hidden_files: bool) -> str | BuildFailed:
-        with self._lock:
-            if has_hidden_files not in self._trees:
-                try:
-                    self._trees[has_hidden_files] = self._lay_out(has_hidden_files)
-                except BuildFailed as failure:
-                    self._trees[has_hidden_files] = failure
-            return self._trees[has_hidden_files]
-
-    def _lay_out(self, has_hidden_files: bool) -> str:
-        """A folder with the suite's files and the servers' files. No sandbox can guess its path."""
-        lab, submission, uid = self._lab, self.submission, self.submission.isolation.uid
-        files = lab.files | lab.hidden_files if has_hidden_files else lab.files
-        files = {name: file for name, file in files.items() if not lab.images.is_archived(name)}
-        tree = os.path.join(tempfile.mkdtemp(dir=self.submission.work), "tree")
-        suite = os.path.join(tree, SUITE)
-        os.mkdir(tree)
-        os.chmod(tree, 0o755)
-        if any(map(lab.has_servers, lab.listed)):
-            copy_tree(submission.built, os.path.join(tree, SERVERS), uid, [])
-            overlay.write(lab.for_servers(files), os.path.join(tree, SERVERS), uid)
-        if lab.is_shared and has_hidden_files:
-            # The build may compile the suite.
-            with submission.rebuilt(files) as other:
-                copy_tree(other.built, suite, uid, [])
-        elif lab.is_shared:
-            copy_tree(submission.built, suite, uid, [])
-        overlay.write(files, suite, uid)
-        return tree
+    def _own_files(self, case: SystemCase, run: Run) -> str | None:
+        """The runner changes and deletes the files of an attempt."""
+        if not case.is_together:
+            return run.folder
+        if copy := self.new_trace_folder():
+            shutil.copytree(run.folder, copy, dirs_exist_ok=True)
+        return copy
 
 
 def _arguments(case: SystemCase) -> list[str]:
+    if case.seed is None:
+        return [*case.arguments(), "--on-linux"]
     return case.arguments() if case.one_run else [*case.arguments(), _first_seed(case)]
 
 

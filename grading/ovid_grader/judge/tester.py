@@ -116,6 +116,8 @@ class Attempt:
     undecided: str = ""  # why only the teacher can give this run a verdict
     case: Case | None = None  # selects exactly this run, if it was in virtual time
     agent: str | None = None  # the debugger whose agent was loaded
+    credit: float = 0.0  # the part of its points that a test gives although it is not correct
+    may_differ_on_linux: bool = False  # whether virtual time itself may be why it has not passed
 
     @staticmethod
     def stopped(text: str, traces: str | None = None, line: int | None = None) -> Attempt:
@@ -225,6 +227,10 @@ class Tester(ABC):
     def wants_call_log(self, case: Case) -> bool:
         """Whether --syscall-log applies to a test."""
         return self.settings.logs_calls and case.seed is not None and not case.is_hidden
+
+    def reconsider(self, case: Case, attempt: Attempt) -> Attempt:
+        """The attempt that counts for a test whose run has not passed. It may be another one, in real time."""
+        return attempt
 
     def has_search(self, case: Case) -> bool:
         """Whether the test has a search where virtual time is available."""

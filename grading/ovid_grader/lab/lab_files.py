@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import codecs
 import hashlib
+import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
@@ -25,6 +27,8 @@ PRIVATE = (
     ".git",
 )
 SKIPPED = (".git", "__pycache__", ".pytest_cache", ".DS_Store", "ovid-runs")
+# Linux cannot start such a script, and the student would be blamed.
+SCRIPT_FROM_WINDOWS = re.compile(rb"\xef\xbb\xbf#!|#![^\n]*\r\n")
 
 
 class File(NamedTuple):
@@ -90,5 +94,9 @@ def _walk(path: Path, private: list[Path]) -> Iterator[Path]:
 
 def _read(path: Path) -> File:
     data = path.read_bytes()
+    if SCRIPT_FROM_WINDOWS.match(data):
+        data = data.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n")
+    if path.name == "build" and data.startswith(b"#!"):
+        data = data.replace("\u00a0".encode(), b" ")
     # Archives often lose the executable bit.
     return File(data, data.startswith((b"#!", b"\x7fELF")) or bool(path.stat().st_mode & 0o100))

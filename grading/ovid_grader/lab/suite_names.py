@@ -1,6 +1,7 @@
-"""Finds the names of a suite's tests in its source, as `ovid test --test` takes them.
+"""Finds the definitions of a suite's tests in its source, under the names that `ovid test --test` takes.
 
-A run cannot provide the list: the student's code could shorten it, and a lab need not have a solution.
+They show whether the hidden files change a test. Their names are a lab's tests only where no run can list those, and
+for the grades that earlier versions have stored.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def is_test_file(name: str) -> bool:
 def find(system: Outline, files: Files) -> dict[str, str]:
     """The tests of a system file with their definitions, in the order of their source, or a ValueError."""
     cases = dict(system.cases)
-    if "suite" not in system.test and (cases or "once" not in system.test):
+    if not system.has_suite():
         return cases
     suite = _of_suite("\n".join(system.test.values()), files)
     if cases and not suite:

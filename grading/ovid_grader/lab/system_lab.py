@@ -5,19 +5,24 @@ docs/lab/suites.md describes the folder and its optional `lab.json`.
 
 from __future__ import annotations
 
+import contextlib
 import glob
+import hashlib
 import json
 import os
 import re
 import shlex
+import unicodedata
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from ovid_grader.lab import lab_files, lab_images, suite_names, system_outline, tables
-from ovid_grader.lab.cases import Case, UsageError, apply_points, check_encoding, points_file
+from ovid_grader.lab import evidence, lab_files, lab_images, suite_names, system_outline, tables
+from ovid_grader.lab.cases import VISIBILITIES, Case, UsageError, apply_points, check_encoding, points_file
 from ovid_grader.lab.graded_lab import GradedLab, Traits
 from ovid_grader.lab.lab_files import HIDDEN, Files
+from ovid_grader.lab.suite_listing import Listing
 from ovid_grader.lab.system_outline import Outline
 from ovid_master.script import lab_file, labs
 from ovid_master.system.text import plain, printable
@@ -39,7 +44,11 @@ KEYS = {
     "points",
     "visibility",
 }
-KEYS_OF_TEST = {"system", "test", "seeds", "crash points"}
+KEYS_OF_TEST = {"system", "test", "seeds", "crash points", "together"}
+# A test's name becomes that of a folder.
+NAME_BYTES_MAX = 200
+# The keys of [test] with other commands than a suite.
+COMMANDS = ("setup", "run", "check", "check-once", "folder")
 # Without "files", the lab brings these and its test files. Other source files could be a solution.
 SUITE_FILE = re.compile(r"build|.*\.toml|conftest\.py|pytest\.ini|go\.(mod|sum)")
 SOURCE = re.compile(r".*\.(py|go|sh|js|ts|rb|java|rs|c|h|cc|cpp|hpp|ini|cfg)|Makefile")
@@ -55,6 +64,7 @@ class SystemCase(Case):
     seeds: int = 1
     crash_points: int = 0
     has_hidden_files: bool = False  # even if --show-hidden makes it visible
+    is_together: bool = False  # whether one run of the whole suite decides all such tests
     one_run: tuple[str, ...] = ()  # the flags that select one of its seeds and crash points, for debugging
 
     @property
@@ -64,7 +74,7 @@ class SystemCase(Case):
 
     def arguments(self) -> list[str]:
         """The flags of `ovid test` that define this test."""
-        selection = [] if self.test is None else [f"--test={self.test}"]
+        selection = [] if self.test is None or self.is_together else [f"--test={self.test}"]
         return [
             *selection,
             *(self.one_run or [f"--seeds={self.seeds}", f"--crash-points={self.crash_points}"]),
@@ -77,6 +87,7 @@ class SystemCase(Case):
             "test": self.test,
             "seeds": self.seeds,
             "crash points": self.crash_points,
+            **({"together": True} if self.is_together else {}),
         }
 
 
@@ -88,6 +99,9 @@ class SystemLab(GradedLab):
     hidden_files: Files = field(default_factory=dict)  # laid over `files` for the hidden tests
     is_shared: bool = False  # whether the suite runs among the student's files
     listed: list[SystemCase] = field(default_factory=list)
+    listing: Listing | None = None  # if a run has named the tests
+    former: list[Case] = field(default_factory=list)  # then, the tests that earlier versions have graded
+    notes: list[str] = field(default_factory=list)  # for the teacher
     images: lab_images.LabImages = field(default_factory=lab_images.LabImages)
     traits = Traits(
         uses_relay=False, needs_ovid=True, needs_stopall=False, has_power_loss=False, check_jobs=1
@@ -145,8 +159,18 @@ class SystemLab(GradedLab):
 
     def has_servers(self, case: SystemCase) -> bool:
         """Whether the system file of a test starts servers."""
-        files = self.files | self.hidden_files if case.has_hidden_files else self.files
-        return self.outline(case.system, files).has_servers()
+        return self.outline_of(case).has_servers()
+
+    def needs_virtual_time(self, case: SystemCase) -> bool:
+        """Whether a test has more than a suite, such as servers or faults."""
+        system = self.outline_of(case)
+        return system.has_servers() or "faults" in system.keys or not system.test.keys().isdisjoint(COMMANDS)
+
+    def outline_of(self, case: SystemCase) -> Outline:
+        """What the system file of a test says."""
+        return self.outline(
+            case.system, self.files | self.hidden_files if case.has_hidden_files else self.files
+        )
 
     def outline(self, name: str, files: Files) -> Outline:
         """What a system file says, in the version that `files` has."""
@@ -183,18 +207,26 @@ class SystemLab(GradedLab):
         return (json.dumps(values, indent=4) + "\n").encode()
 
 
-def find(name: str) -> SystemLab | None:
+# Runs the suite of a lab that does not list its tests. The lab has its files, but no tests yet.
+Lister = Callable[[SystemLab], "Listing | None"]
+
+
+def no_listing(_lab: SystemLab) -> None:
+    """The lister that runs nothing."""
+
+
+def find(name: str, lister: Lister = no_listing) -> SystemLab | None:
     """The lab of this name or in this folder, if it is one of these. A mistake in it is a UsageError."""
     for folder in (labs.FOLDER / name, Path(name)):
         if name and labs.is_system(folder):
             try:
-                return _read(folder.resolve())
+                return _read(folder.resolve(), lister)
             except (OSError, ValueError) as error:
                 raise UsageError(printable(f"{folder / lab_file.FILE}: {error}")) from error
     return None
 
 
-def _read(home: Path) -> SystemLab:
+def _read(home: Path, lister: Lister) -> SystemLab:
     path = home / lab_file.FILE
     text = plain(path.read_bytes()) if path.exists() else "{}"
     check_encoding(str(path), text)
@@ -209,9 +241,8 @@ def _read(home: Path) -> SystemLab:
     lab.is_shared = settings.get("shared", not lab.outline(FILE, lab.files).has_servers())
     if not isinstance(lab.is_shared, bool):
         raise ValueError("shared: must be true or false")
-    lab.listed = _cases(lab)
-    points = {key: settings[key] for key in ("points", "visibility") if key in settings}
-    apply_points([*lab.listed], str(home), (str(path), points) if points else None)
+    has_suite = any(lab.outline(name, files).has_suite() for name, files in lab.system_versions())
+    _set_tests(lab, lister(lab) if has_suite and settings.get("tests") is None else None)
     for case in lab.listed:
         case.has_hidden_files = case.is_hidden and bool(lab.hidden_files)
         if case.system not in lab.files and not (case.is_hidden and case.system in lab.hidden_files):
@@ -222,11 +253,76 @@ def _read(home: Path) -> SystemLab:
     if not lab.required():
         recipes = [os.path.normpath(f"{path}/Dockerfile") for path in lab.images.contexts.values()]
         lab.sources = [name for name in dict.fromkeys(recipes + lab.images.compose) if name not in lab.files]
+    outlines = [(case.name, case.test, lab.outline_of(case)) for case in lab.listed]
+    lab.notes += evidence.warnings(lab.is_shared, lab.files | lab.hidden_files, outlines)
     if lab.hidden_files and not any(case.is_hidden for case in lab.listed):
         raise ValueError(
             f'no test uses the files in {HIDDEN}/; name its tests in "tests" and in "visibility"'
         )
     return lab
+
+
+def _set_tests(lab: SystemLab, listing: Listing | None) -> None:
+    """Without a listing, the tests are those of lab.json, or else those in the source."""
+    if listing is None:
+        lab.listed = _with_points(lab, _cases(lab))
+        return
+    with contextlib.suppress(ValueError, UsageError):
+        lab.former = [*_with_points(lab, _cases(lab))]
+    try:
+        cases = _with_points(lab, _listed_cases(lab, listing))
+    except UsageError as error:
+        if not lab.former:
+            raise
+        # Earlier versions have accepted this lab.
+        lab.notes.append(
+            f"warning: the lab keeps the tests that its points name, and not those of a run: {error}"
+        )
+        lab.listed, lab.former = _with_points(lab, _cases(lab)), []
+        return
+    # If all are skipped, the run has lacked something that the tests get.
+    skipped = listing.names("skipped") if listing.names("skipped") != listing.names() else set()
+    lab.listing, lab.listed = listing, [case for case in cases if case.test not in skipped]
+    lab.notes += [f"the tests are those of a run with {listing.origin}", *listing.warnings]
+    if skipped:
+        lab.notes.append(
+            printable(f"the lab skips these tests, so they do not count: {', '.join(sorted(skipped))}")
+        )
+
+
+def _with_points(lab: SystemLab, cases: list[SystemCase]) -> list[SystemCase]:
+    points = {key: lab.settings[key] for key in ("points", "visibility") if key in lab.settings}
+    apply_points([*cases], lab.home(), (os.path.join(lab.home(), lab_file.FILE), points) if points else None)
+    return cases
+
+
+def _listed_cases(lab: SystemLab, listing: Listing) -> list[SystemCase]:
+    """The tests of the suite, and then the cases of the system file."""
+    seeds, public = _count(lab.settings, "seeds", 1, 1), lab.outline(FILE, lab.files)
+    cases: dict[str, SystemCase] = {}
+    for test in listing.tests:
+        # Servers can fail between two tests, so each test has its own.
+        is_together = not test.is_selectable and test.outcome != "skipped" and not public.has_servers()
+        case = _case(_as_name(test.name), {"test": test.name, "together": is_together}, seeds)
+        case.points = case.points if test.weight is None else max(0.0, test.weight)
+        if test.visibility in VISIBILITIES and test.visibility != case.visibility:
+            case.visibility = test.visibility
+        elif test.needs_hidden_files:
+            case.visibility = "hidden"
+        cases[case.name] = case
+    for name in {**public.cases, **lab.outline(FILE, lab.files | lab.hidden_files).cases}:
+        cases[name] = _case(name, name, seeds)
+        cases[name].visibility = "visible" if name in public.cases else "hidden"
+    return [*cases.values()]
+
+
+def _as_name(test: str) -> str:
+    """A runner allows any text. A name that has to change ends in a hash of the original."""
+    name = unicodedata.normalize("NFC", printable(test))
+    if name == test and lab_files.is_inside(name) and len(name.encode()) <= NAME_BYTES_MAX:
+        return name
+    start = name.replace("/", " ").encode()[:NAME_BYTES_MAX].decode(errors="ignore")
+    return f"{start} {hashlib.sha256(test.encode(errors='replace')).hexdigest()[:6]}"
 
 
 def _default_files(home: Path, required: list[str]) -> list[str]:
@@ -256,7 +352,7 @@ def _definitions(lab: SystemLab, system: str) -> list[dict[str, str]]:
             for files in (lab.files, lab.files | lab.hidden_files)
         ]
     except ValueError:
-        if lab.settings.get("tests") is None:
+        if lab.settings.get("tests") is None and lab.listing is None:
             raise
         return [{}, {}]
 
@@ -312,7 +408,11 @@ def _case(name: str, entry: object, seeds: int) -> SystemCase:
     if not isinstance(case.system, str) or not isinstance(case.test, (str, type(None))):
         raise ValueError(f'{name}: "system" and "test" must be strings')
     case.seeds, case.crash_points = _count(values, "seeds", seeds, 1), _count(values, "crash points", 0, 0)
+    # The records of a class know a test by this command, so it always names the test.
     case.script = shlex.join(["ovid", "test", case.system, *case.arguments()])
+    case.is_together = values.get("together", False)
+    if not isinstance(case.is_together, bool) or (case.is_together and case.test is None):
+        raise ValueError(f'{name}: "together" must be true or false, and needs "test"')
     return case
 
 

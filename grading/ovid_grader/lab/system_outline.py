@@ -30,10 +30,15 @@ class Outline:
     compose: list[str]
     profiles: list[str]
     images_with_commands: list[str]  # the images that a command can replace
+    cases_with_runners: list[str]  # those whose command ends with a known runner
 
     def has_servers(self) -> bool:
         """Whether the file starts servers. Otherwise its suite runs the student's code itself."""
         return bool(self.compose) or "servers" in self.keys or "containers" in self.keys
+
+    def has_suite(self) -> bool:
+        """Whether a command may report several tests."""
+        return "suite" in self.test or ("once" in self.test and not self.cases)
 
 
 class InvalidSyntax(ValueError):
@@ -63,7 +68,8 @@ def _of_text(text: str) -> Outline:
         [posixpath.normpath(path) for path in found[key]] for key in ("images", "compose", "profiles")
     )
     test, cases = dict(found["test"]), dict(found["cases"])
-    return Outline(found["keys"], test, cases, images, compose, profiles, found["images_with_commands"])
+    with_commands, with_runners = found["images_with_commands"], found.get("cases_with_runners", [])
+    return Outline(found["keys"], test, cases, images, compose, profiles, with_commands, with_runners)
 
 
 def _ask(text: str) -> bytes:

@@ -11,12 +11,15 @@ from ovid_master.system.text import described, look_alike
 COMMENT = r"//[^\n]*|#[^\n]*|/\*.*?\*/"
 # A string, or something that people write in JSON and JSON does not have: a comment, a comma after the last entry.
 EXTRAS = re.compile(rf'"(?:\\.|[^"\\\n])*"|{COMMENT}|,(?=(?:\s|{COMMENT})*[}}\]])', re.DOTALL)
+FENCED = re.compile(r"\A```\w*(\n.*)```\s*\Z", re.DOTALL)
 TOML_LINE = re.compile(r"at line (\d+)")
 
 
 def parse(text: str, is_toml: bool) -> object:
     """What the text says; a ValueError names the line of a mistake."""
     text = "\n".join(line.rstrip("\r") for line in text.split("\n"))
+    # Copying from a page may add a fence. The lines keep their numbers.
+    text = FENCED.sub(r"\1", text)
     if is_toml:
         return _parse_toml(text)
     # Each extra becomes blanks, so that places in messages stay right.

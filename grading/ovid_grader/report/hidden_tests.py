@@ -34,6 +34,7 @@ def redact(result: Result, names: dict[str, str]) -> Result:
         wrong_runs=result.wrong_runs,
         seconds_max=result.seconds_max,
         checks=replace(result.checks, cause="", seed=None, hash=""),
+        credit=result.credit,
     )
 
 

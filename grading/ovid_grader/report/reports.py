@@ -221,7 +221,7 @@ def classroom50(summary: Summary) -> str:
     commit = environment.get("COMMIT_URL") or f"{home}/commit/{environment.get('GITHUB_SHA', '')}"
     release = f"{home}/releases/tag/{urllib.parse.quote(tag, safe='')}"
     points = whole_points([result.case.points for result in summary.results])
-    scores = [each if result.score else 0 for each, result in zip(points, summary.results)]
+    scores = [round(each * result.share) for each, result in zip(points, summary.results)]
     return _json(
         {
             "schema": "classroom50/result/v1",
@@ -437,6 +437,7 @@ def json_report(summary: Summary) -> str:
                     "remark": result.remark.strip(" ;"),
                     "score": number(result.score),
                     "max_score": number(result.case.points),
+                    **({"credit": result.credit} if result.credit else {}),
                     "seconds": round(result.seconds, 3),
                     "runs": result.runs,
                     "wrong_runs": result.wrong_runs,

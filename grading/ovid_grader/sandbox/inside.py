@@ -30,6 +30,8 @@ from ovid_master.system.mounts import HOST_NAME, Files, Surroundings
 from ovid_master.system.traced_host import TracedHost
 
 LOGS_MAX = 200
+# The only command of the supervisor that does not end the sandbox.
+EXPLAIN = b"u"
 
 
 def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
@@ -63,7 +65,8 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
         os.kill(-1, signal.SIGKILL)
     _tell(report, status=status, left=left, logs=read_logs(outputs), sanitizers=sanitizers.scan(outputs))
     # The supervisor looks at the files now, copies what is wanted, and then ends this process and with it the files.
-    os.read(command, 1)
+    while os.read(command, 1) == EXPLAIN:
+        pass
     os._exit(0)
 
 
@@ -92,10 +95,12 @@ def _wait(payload: int, wake: int, command: int) -> int | None:
             if pid == 0:
                 break
         readable, _, _ = select.select([wake, command], [], [])
-        if command in readable:
-            os.read(command, 1)
+        if command not in readable:
+            os.read(wake, 4096)
+        elif os.read(command, 1) == EXPLAIN:
+            os.kill(payload, signal.SIGUSR1)
+        else:
             return None
-        os.read(wake, 4096)
 
 
 def exit_status(status: int) -> int:

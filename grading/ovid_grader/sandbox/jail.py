@@ -22,8 +22,9 @@ sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.dirname(os.path.realp
 from ovid_grader import MASTER
 from ovid_grader.sandbox import census, cgroups, forkserver, sanitizers, system_results
 from ovid_grader.sandbox.census import size_of
-from ovid_grader.sandbox.inside import exit_status, read_logs, run_as_init, start_payload
+from ovid_grader.sandbox.inside import EXPLAIN, exit_status, read_logs, run_as_init, start_payload
 from ovid_grader.sandbox.order import Order, Outcome
+from ovid_grader.sandbox.overtime import Overtime
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
 from ovid_master.system import console, linux, own_program, trace_files
 
@@ -32,6 +33,7 @@ TRACED_WATCH_SECONDS = 0.2
 """Counting a traced test's processes more often would take a tenth of the test's CPU time."""
 COLLECT_SECONDS = 5.0
 STOPALL_SECONDS = 5.0
+EXPLAIN_SECONDS = 15.0
 DISK_FULL_BYTES = 64 * 1024
 """A disk with less room is called full: whoever ran into its end may have removed a small file since."""
 STORAGE_SECONDS = 0.5
@@ -44,7 +46,8 @@ class Supervisor:
     def __init__(self, order: Order) -> None:
         self.order = order
         self.outcome = Outcome()
-        self.ends_at = time.monotonic() + order.limits.seconds
+        self.overtime = Overtime(order.limits)
+        self.asked_at: float | None = None  # when the command was asked to explain the limit
         self.terminated = False
         self.wake, waker = os.pipe()
         os.set_blocking(waker, False)
@@ -73,7 +76,7 @@ class Supervisor:
     def look_at_storage(self) -> None:
         """At the end: all may have been over before anybody looked."""
         if self.outcome.limit is None and not self.outcome.interrupted:
-            self.outcome.limit = self.storage_limit()
+            self.outcome.limit = self.storage_limit() or (None if self.asked_at is None else "time")
 
     def keep_traces(self, outputs: str, root: str = "") -> None:
         """Copies the traces, and the servers' output in the folder `outputs`, from below `root`."""
@@ -108,7 +111,12 @@ class Supervisor:
     def limit_reached(self) -> str | None:
         """The limit that the sandbox has run into, if any."""
         limits = self.order.limits
-        if time.monotonic() > self.ends_at:
+        if self.asked_at is None and self.is_time_up():
+            if not self.order.explains_limit:
+                return "time"
+            self.asked_at = time.monotonic()
+            self.ask_to_explain()
+        if self.asked_at is not None and time.monotonic() > self.asked_at + EXPLAIN_SECONDS:
             return "time"
         reached = cgroup_limit(self.order.cgroups)
         if reached is not None:
@@ -130,6 +138,14 @@ class Supervisor:
 
     def members(self) -> list[census.Process]:
         """Who is in the sandbox."""
+        raise NotImplementedError
+
+    def is_time_up(self) -> bool:
+        """Whether the sandbox has had its time."""
+        raise NotImplementedError
+
+    def ask_to_explain(self) -> None:
+        """Sends SIGUSR1 to the command."""
         raise NotImplementedError
 
     def storage_limit(self) -> str | None:
@@ -217,7 +233,7 @@ class InNamespaces(Supervisor):
         for folder in self.order.cgroups:
             with open(f"{folder}/cgroup.procs", "w", encoding="ascii") as file:
                 file.write(str(self.init))
-        self.ends_at = time.monotonic() + self.order.limits.seconds
+        self.overtime = Overtime(self.order.limits)
         os.write(set_ready, b"r")
         os.close(set_ready)
 
@@ -263,6 +279,16 @@ class InNamespaces(Supervisor):
             return census.processes(f"/proc/{self.init}/root/proc") if self.has_own_root else []
         return []
 
+    def is_time_up(self) -> bool:
+        proc = f"/proc/{self.init}/root/proc"
+        # Until it has its own root, the first process is the only one.
+        return self.overtime.is_over(
+            lambda: [f"{proc}/{member.pid}" for member in self.members()] or [f"/proc/{self.init}"]
+        )
+
+    def ask_to_explain(self) -> None:
+        os.write(self.command, EXPLAIN)
+
     def storage_limit(self) -> str | None:
         if not self.has_own_root:
             return None
@@ -299,6 +325,7 @@ class WithProcesses(Supervisor):
             self.outcome.error = linux.describe(error)
             return
         self.let_go_of_pipes()
+        self.payload = payload
         self.groups.add(payload)
         self._watch(payload)
         self.storage_seen_at = -STORAGE_SECONDS
@@ -335,6 +362,16 @@ class WithProcesses(Supervisor):
                 self.take_control()
             if self.must_stop():
                 return
+
+    def is_time_up(self) -> bool:
+        buried = os.times()
+        return self.overtime.is_over(
+            lambda: [f"/proc/{member.pid}" for member in self.members()],
+            buried.children_user + buried.children_system,
+        )
+
+    def ask_to_explain(self) -> None:
+        os.kill(self.payload, signal.SIGUSR1)
 
     def _bury(self) -> None:
         with contextlib.suppress(ChildProcessError):

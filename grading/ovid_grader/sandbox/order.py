@@ -17,6 +17,10 @@ MIB = 1024 * 1024
 # A Java machine has 20 to 130 threads, by the number of cores, and a server may have some for each link.
 THREADS_PER_PROCESS = 32
 THREADS_MIN = 4096
+# A run that gets less than one part in so many of a CPU ends before it has used its limit.
+LOAD_MAX = 20
+# Where a host of `ovid test` has its files.
+NODE_FOLDER = "/tmp/node"
 # In the temporary folder of a test.
 HOSTS_FOLDER = "ovid-hosts"
 
@@ -30,6 +34,15 @@ class Limits:
     processes: int = 512
     disk_bytes: int = 1024 * MIB
     output_bytes: int = 16 * MIB
+    # See overtime.py. Without it, `seconds` is a deadline.
+    counts_cpu: bool = True
+    waiting_seconds: float = 0.0  # how much longer a run may last that does not compute
+
+    @property
+    def real_seconds_max(self) -> float:
+        """The real time after which a run ends on any machine."""
+        assert self.seconds is not None
+        return self.seconds * (LOAD_MAX if self.counts_cpu else 1) + self.waiting_seconds
 
     @property
     def threads(self) -> int:
@@ -64,6 +77,9 @@ class Order:
     shares_temporary: bool = (
         True  # without namespaces: whether the machine's temporary folders are open to it
     )
+    # In namespaces: whether /tmp starts as the parent of `tree`, so that it is one file system with `folder`.
+    joins_temporary: bool = False
+    explains_limit: bool = False  # whether the command answers SIGUSR1 by saying how far it has come
     relay: bool = False  # whether the master may create namespaces for the servers
     surroundings: str = ""  # without namespaces: the view that ovid gives to what it traces
     trial: str = ""  # what to try in place of running the master; see `detection`

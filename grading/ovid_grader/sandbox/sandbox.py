@@ -17,6 +17,8 @@ from ovid_grader.sandbox.order import Finished, Order, Outcome
 # How much longer than its limit a sandbox may take to be set up and to end before its supervisor is ended as well.
 GRACE_SECONDS = 30.0
 DRAIN_SECONDS = 1.0
+# A longer timeout would overflow.
+SELECT_SECONDS_MAX = 1e6
 
 
 @dataclass
@@ -90,13 +92,13 @@ class Sandboxes:
         selector = selectors.DefaultSelector()
         for name in streams:
             selector.register(child.pipes[name], selectors.EVENT_READ, name)
-        ends_at = started_at + order.limits.seconds + GRACE_SECONDS
+        ends_at = started_at + order.limits.real_seconds_max + GRACE_SECONDS
         told = False
         while selector.get_map():
             left = ends_at - time.monotonic()
             if left <= 0:
                 break
-            for key, _ in selector.select(left):
+            for key, _ in selector.select(min(left, SELECT_SECONDS_MAX)):
                 data = os.read(key.fd, 1 << 16)
                 if key.data in lines:
                     lines[key.data].take(data)

@@ -34,7 +34,7 @@ class View:
         for path in order.needed:
             if os.path.exists(path):
                 self.needed.append((path, self._open(path)))
-        self.tree = self._open(order.tree)
+        self.tree = self._open(os.path.dirname(order.tree) if order.joins_temporary else order.tree)
         self.devices = [
             (name, self._open(f"/dev/{name}")) for name in DEVICES if os.path.exists(f"/dev/{name}")
         ]
@@ -52,7 +52,8 @@ class View:
                 self._hide(path)
             else:
                 self._show(path, descriptor)
-        self._show(self.order.folder, merged)
+        if not self.order.joins_temporary:
+            self._show(self.order.folder, merged)
         own = os.path.realpath(self.order.folder)
         for path in self.cover_paths:
             if os.path.commonpath([path, own]) == own:
@@ -66,7 +67,7 @@ class View:
         options = f"size={limits.disk_bytes},nr_inodes=200000,mode=755"
         linux.mount("ovid", SCRATCH, "tmpfs", linux.MS_NOSUID | linux.MS_NODEV, options)
         for name, mode, own in (
-            ("upper", 0o755, True),
+            ("upper", 0o1777 if self.order.joins_temporary else 0o755, True),
             ("work", 0o755, False),
             ("merged", 0o755, True),
             ("tmp", 0o1777, False),
@@ -74,7 +75,6 @@ class View:
             ("run", 0o755, False),
             ("run/ovid", 0o700, True),
             ("run/ovid-output", 0o700, True),
-            ("home", 0o700, True),
             ("dev", 0o755, False),
         ):
             path = f"{SCRATCH}/{name}"
@@ -86,14 +86,14 @@ class View:
         binds = [
             (self._open(f"{SCRATCH}/{name}"), path) for name, path in (("shm", "/dev/shm"), ("run", "/run"))
         ]
-        os.mkdir(f"{SCRATCH}/tmp/home")
-        home = self._open(f"{SCRATCH}/home")
-        temporary = self._open(f"{SCRATCH}/tmp")
+        temporary = merged if self.order.joins_temporary else self._open(f"{SCRATCH}/tmp")
+        os.mkdir("home", 0o700, dir_fd=temporary)
+        if self.order.uid is not None:
+            os.chown("home", self.order.uid, self.order.uid, dir_fd=temporary)
         self._devices()
         for descriptor, path in [*binds, (temporary, "/var/tmp"), (temporary, SCRATCH)]:
             if os.path.isdir(path) and not os.path.islink(path):
                 self._bind(descriptor, path)
-        self._bind(home, f"{SCRATCH}/home")
         if self.system is not None:
             self._show("/run/current-system", self.system)
         return merged

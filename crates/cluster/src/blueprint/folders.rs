@@ -19,6 +19,10 @@ pub struct Folders {
     pub omissions: Omissions,
     /// Set if the hosts have the surroundings of the user's shell.
     pub inheritance: Option<Inheritance>,
+    /// Whether the path of `source` leads to a host's own folder too, because a build has recorded it.
+    pub has_alias: bool,
+    /// The names of further variables that the hosts get without an inheritance.
+    pub kept_variables: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -47,7 +51,8 @@ impl Folders {
         if self.inheritance.is_some() {
             return shell_variables();
         }
-        ALWAYS_INHERITED.iter().filter_map(|&name| Some((name.into(), std::env::var_os(name)?))).collect()
+        let names = ALWAYS_INHERITED.into_iter().chain(self.kept_variables.iter().map(String::as_str));
+        names.filter_map(|name| Some((name.into(), std::env::var_os(name)?))).collect()
     }
 
     /// A program's output without the passwords and tokens that it has inherited.

@@ -45,7 +45,13 @@ impl Machine {
         host.address = Some(addresses[0]);
         host.temporary = Some(home.join("stepper"));
         host.root = Some(root);
-        Ok(Self { disk: home.join("files"), home, host, container: Some(Arc::clone(container)) })
+        Ok(Self {
+            disk: home.join("files"),
+            home,
+            host,
+            trees: Vec::new(),
+            container: Some(Arc::clone(container)),
+        })
     }
 
     /// Makes a folder in a container's /tmp writable and lasting, whatever its /tmp is.

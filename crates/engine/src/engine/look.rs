@@ -66,7 +66,7 @@ impl Engine {
     /// `hidden`, and all variables, which may hold secrets. The run is not affected.
     pub fn describe_stacks(&mut self, host: NamedHost, hidden: &str) -> Vec<String> {
         let stacks = self.stacks(&[host.number], ovid_stepper::StackScope::All);
-        self.describe(host, stacks, hidden, None)
+        self.describe(host, stacks, Some(hidden), None)
     }
 
     /// Names the thread that has cost the most real time, and shows its stack in the same way. `name` gives
@@ -79,7 +79,7 @@ impl Engine {
         let heading = format!("The busiest is {} on {}.", printable(&busiest.name, ""), host.name);
         let mut stacks = self.stacks(&[number], ovid_stepper::StackScope::All);
         stacks.retain(|it| it.process.id == busiest.process);
-        [vec![heading], self.describe(host, stacks, "\0", Some(busiest.id))].concat()
+        [vec![heading], self.describe(host, stacks, None, Some(busiest.id))].concat()
     }
 
     /// Shows all threads unless the runtime tells which one has the id `only`.
@@ -87,7 +87,7 @@ impl Engine {
         &mut self,
         host: NamedHost,
         mut stacks: Vec<Stacks>,
-        hidden: &str,
+        hidden: Option<&str>,
         only: Option<i32>,
     ) -> Vec<String> {
         let mut lines = Vec::new();
@@ -105,7 +105,7 @@ impl Engine {
             }
         }
         for thread in stacks.iter_mut().flat_map(|it| &mut it.process.threads) {
-            thread.frames.retain(|frame| !frame.place.contains(hidden));
+            thread.frames.retain(|frame| hidden.is_none_or(|text| !frame.place.contains(text)));
             for frame in &mut thread.frames {
                 frame.details.clear();
             }

@@ -23,13 +23,22 @@ pub(super) fn variables(program: &Program) -> SortedMap<OsString, OsString> {
         // Otherwise the first run could write bytecode caches, and later runs would read them.
         variables.insert("PYTHONDONTWRITEBYTECODE".into(), "1".into());
     }
-    // The JVM shares its performance counters with other JVMs through files in /tmp. And a hot loop must wait
-    // for its compiler, which it could otherwise keep from running until the real clock preempts it.
     let java = variables.entry("JAVA_TOOL_OPTIONS".into()).or_default();
     java.push(if java.is_empty() { "" } else { " " });
-    java.push("-XX:-UsePerfData -XX:-BackgroundCompilation");
-    // Only interpreted code has places for preemption. The defaults are 200, 100 and 2000.
-    java.push(" -XX:Tier3InvocationThreshold=4000 -XX:Tier3MinInvocationThreshold=2000");
-    java.push(" -XX:Tier3CompileThreshold=12000");
+    java.push(JAVA_OPTIONS);
     variables
 }
+
+/// Whether a write to standard error is the line in which a JVM repeats our options, and no others. Without
+/// ovid it prints nothing, so a test that compares its output would fail.
+pub(super) fn is_java_notice(length: u64, bytes: impl FnOnce() -> Option<Vec<u8>>) -> bool {
+    let parts = ["Picked up JAVA_TOOL_OPTIONS: ", JAVA_OPTIONS, "\n"];
+    length == parts.iter().map(|part| part.len() as u64).sum::<u64>()
+        && bytes().is_some_and(|bytes| bytes == parts.concat().as_bytes())
+}
+
+/// The JVM shares its performance counters with other JVMs through files in /tmp. A hot loop must wait for
+/// its compiler, which it could otherwise keep from running until the real clock preempts it. And only
+/// interpreted code has places for preemption; the default thresholds are 200, 100 and 2000.
+const JAVA_OPTIONS: &str = "-XX:-UsePerfData -XX:-BackgroundCompilation -XX:Tier3InvocationThreshold=4000 \
+                            -XX:Tier3MinInvocationThreshold=2000 -XX:Tier3CompileThreshold=12000";

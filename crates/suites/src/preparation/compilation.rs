@@ -191,11 +191,17 @@ impl Compiled<'_> {
         let line = if is_go {
             let has_marks = go::has_marks(&bytes);
             arguments.insert(0, go::verbose_flag(has_marks).to_owned());
-            arguments.push(runner::go_filter(&own));
+            let words = shell::commands(&arguments.join(" ")).pop().unwrap_or_default();
+            arguments.push(if suite.only_lists {
+                runner::go_list_flag(&words)
+            } else {
+                runner::go_filter(&own)
+            });
             if !suite.is_graded && go::has_test_main(&self.base.join(&start.folder)) {
                 part.silence = Silence::Skip;
             }
-            (part.binary, part.formats) = (Some(start.binary.clone()), vec![Format::GoBinary]);
+            let format = if suite.only_lists { Format::GoList } else { Format::GoBinary };
+            (part.binary, part.formats) = (Some(start.binary.clone()), vec![format]);
             format!("{}{copy} {}", self.wrappers, arguments.join(" "))
         } else {
             if !own.is_empty() && !arguments.iter().any(|it| it == "--exact") {
@@ -226,7 +232,14 @@ impl Compiled<'_> {
         let in_place = self.on_host("", &start.original.to_string_lossy()).filter(|_| self.suite.is_bare);
         part.binary = in_place.is_none().then(|| start.binary.clone());
         let call = format!("{}{} {arguments}", self.wrappers, in_place.unwrap_or(copy));
-        if !self.suite.is_bare {
+        if self.suite.only_lists {
+            part.formats = vec![Format::LibtestList];
+            if !arguments.contains("-ignored") {
+                steps.push(format!("{call} --list --ignored >/tmp/{FOLDER}/{}", libtest::LIST));
+            }
+            steps.push(format!("{call} --list"));
+            return steps.join(" && ");
+        } else if !self.suite.is_bare {
             runner::use_one_thread(&mut part.command);
         } else if matches!(part.silence, Silence::Doubt) {
             steps.push(format!("{call} --list >/tmp/{FOLDER}/{}", libtest::LIST));

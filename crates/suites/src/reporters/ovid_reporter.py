@@ -1,6 +1,7 @@
 """Reports each test of unittest and pytest to `ovid test`, and leaves out those that were not chosen.
 
-Only the outermost runner reports, since a test may start another one. PYTEST_DONT_REWRITE
+Only the outermost runner reports, since a test may start another one. For the grader, it can also name the
+tests without running them. PYTEST_DONT_REWRITE
 """
 
 # The runners are not imported here, and their private classes have no types.
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 VARIABLE = "OVID_REPORTER"
+ONLY_LISTS = "OVID_LISTING" in os.environ
 # The import hook that has loaded this module.
 watchers: set[Any] = set()
 
@@ -51,17 +53,22 @@ class Run:
     def includes(self, name: str) -> bool:
         return not self.chosen or name in self.chosen or name.partition("[")[0] in self.chosen
 
-    def emit(self, event: str, **fields: str | int) -> None:
+    def emit(self, event: str, **fields: object) -> None:
         if getpid() == self.process:
             line = dumps(
                 {"event": event, "ns": clock_gettime_ns(CLOCK_MONOTONIC), **fields}, ensure_ascii=False
             )
             write(self.events, line.encode(errors="replace") + b"\n")
 
-    def result(self, name: str, outcome: str, message: str = "") -> None:
+    def result(self, name: str, outcome: str, message: str = "", **grading: object) -> None:
         self.reported.add(name)
         self.has_failure |= outcome == "failed"
-        self.emit("result", name=name, outcome=outcome, message=message[-10_000:])
+        self.emit("result", name=name, outcome=outcome, message=message[-10_000:], grading=grading)
+
+    def name_test(self, name: str, is_skipped: bool, **grading: object) -> None:
+        """If a stand-in has decided a condition, the test may not be skipped for a real upload."""
+        is_listed = not is_skipped or sys.modules["ovid_stand_ins"].StandIn.has_decided
+        self.result(name, "skipped", "", is_listed=is_listed, **grading)
 
     def end(self, planned: int) -> None:
         if 0 < len(self.reported) < planned and not self.has_failure:
@@ -77,6 +84,7 @@ class Run:
 class UnittestRun(Run):
     def __init__(self, suite: Any) -> None:
         super().__init__()
+        self.gradescope = sys.modules["ovid_gradescope"].Suite(suite)
         self.planned: dict[str, None] = {}
         # The results of the subtests of each running test, and why one was skipped.
         self.subtests: dict[str, dict[str, str]] = {}
@@ -89,7 +97,9 @@ class UnittestRun(Run):
         elif type(test).__name__ == "_FailedTest":
             self.emit("error", message=f"{test._testMethodName} cannot be loaded.")
         elif hasattr(test, "id"):
-            if not self.includes(name_of(test)):
+            if ONLY_LISTS:
+                self.name_test(name_of(test), is_skipped(test), **self.gradescope.grading(test))
+            if ONLY_LISTS or not self.includes(name_of(test)):
                 return False
             self.planned[name_of(test)] = None
         return True
@@ -122,7 +132,7 @@ class UnittestRun(Run):
 
     def fail(self, test: Any, error: Any) -> None:
         frames = (frame for frame in format_exception(*error) if '/unittest/case.py"' not in frame)
-        self.note(test, "failed", "".join(frames))
+        self.note(test, "failed", self.gradescope.replacement_of_errors(test) or "".join(frames))
 
     def note(self, test: Any, outcome: str, message: str = "") -> None:
         if type(test).__name__ == "_SubTest" and outcome == "skipped":
@@ -134,7 +144,7 @@ class UnittestRun(Run):
             owner = name_of(test).partition("(")[2].rstrip(")")
             names = [name for name in self.planned if name.startswith(owner + ".")]
         for name in names or [name_of(test.test_case if type(test).__name__ == "_SubTest" else test)]:
-            self.result(name, outcome, message)
+            self.result(name, outcome, message, **self.gradescope.grading(test))
 
 
 class PytestRun(Run):
@@ -146,6 +156,17 @@ class PytestRun(Run):
 
     def pytest_collection_modifyitems(self, items: list[Any]) -> None:
         items[:] = [item for item in items if self.includes(item.nodeid)]
+
+    def pytest_runtestloop(self, session: Any) -> bool | None:
+        """This comes after the options and plugins that deselect tests."""
+        if not ONLY_LISTS:
+            return None
+        skipping = sys.modules["_pytest.skipping"]
+        for item in session.items:
+            is_marked = skipping.evaluate_skip_marks(item) or skipping.evaluate_xfail_marks(item)
+            owners = (getattr(item, "cls", None), getattr(item, "function", None))
+            self.name_test(item.nodeid, bool(is_marked) or any(map(is_skipped, owners)))
+        return True
 
     def pytest_collectreport(self, report: Any) -> None:
         if report.failed:
@@ -235,6 +256,13 @@ def name_of(test: Any) -> str:
     # A test may keep data of its own in `self.id`.
     name: str = type(test).id(test)
     return name.replace("__main__", os.path.splitext(script)[0], 1)
+
+
+def is_skipped(test: Any) -> bool:
+    """Whether a decorator of unittest keeps a test, or a class or a function, from passing."""
+    owners = (test, getattr(test, getattr(test, "_testMethodName", ""), None))
+    marks = ("__unittest_skip__", "__unittest_expecting_failure__")
+    return any(getattr(owner, mark, False) for owner in owners for mark in marks)
 
 
 def reason_of(report: Any) -> str:

@@ -15,6 +15,7 @@ class Watcher:
         # Each of these is imported after the module that the reporter changes.
         if name in ("unittest.loader", "unittest.__main__", "_pytest.main") and "OVID_REPORTER" in os.environ:
             if "ovid_reporter" not in sys.modules:
+                load("ovid_gradescope", [HERE])
                 load("ovid_reporter", [HERE])
             sys.modules["ovid_reporter"].attach(name, Watcher)
         return None
@@ -35,3 +36,5 @@ sys.meta_path.insert(0, Watcher)
 sys.path[:] = [folder for folder in sys.path if folder != HERE]
 # This file hides the installation's or the project's own.
 load("sitecustomize", sys.path)
+if "OVID_LISTING" in os.environ:
+    load("ovid_stand_ins", [HERE])

@@ -19,12 +19,14 @@ pub(super) fn read(table: &Table<'_>, scope: &Scope) -> Result<Option<Suite>, Mi
         results: table.get("results").map(results).transpose()?,
         cases: table.entries("cases")?.into_iter().map(case).collect::<Result<_, _>>()?,
         pass: table.get("pass").map(pattern).transpose()?,
+        verdicts: table.get("verdicts").map(verdicts).transpose()?,
         phases: table.get("phases").map(phases).transpose()?.unwrap_or_default(),
         ..Suite::default()
     };
     let exists = suite.command.is_some() || !suite.cases.is_empty();
     for (key, has_effect, needed) in [
         ("results", suite.command.is_some(), "`suite`"),
+        ("verdicts", suite.command.is_some() && suite.results.is_none(), "`suite`, or beside `results`"),
         ("pass", !suite.cases.is_empty(), "[test.cases]"),
         ("phases", exists, "`suite` or [test.cases]"),
     ] {
@@ -45,7 +47,17 @@ fn results(item: Item<'_>) -> Result<PathBuf, Mistake> {
 
 fn pattern(item: Item<'_>) -> Result<Regex, Mistake> {
     let regex = RegexBuilder::new(item.text()?).multi_line(true).build();
-    regex.map_err(|error| item.mistake(format!("`pass` must be a regular expression: {error}")))
+    regex.map_err(|error| item.mistake(format!("`{}` must be a regular expression: {error}", item.key)))
+}
+
+fn verdicts(item: Item<'_>) -> Result<Regex, Mistake> {
+    let regex = pattern(item)?;
+    if !["name", "passed"].iter().all(|group| regex.capture_names().any(|it| it == Some(group))) {
+        return Err(item.mistake(
+            "`verdicts` needs the groups `name` and `passed`, as in '^(?<name>.+): (?:(?<passed>ok)|wrong)$'",
+        ));
+    }
+    Ok(regex)
 }
 
 fn phases(item: Item<'_>) -> Result<Vec<Phase>, Mistake> {

@@ -260,7 +260,7 @@ fn listed_commands(table: &Table<'_>, scope: &Scope, base: &Path) -> Result<Vec<
 pub(super) const LOAD_KEYS: [&str; 8] =
     ["run", "once", "check", "check-once", "folder", "template", "suite", "cases"];
 pub(crate) const CHECKS: [Role; 4] = [Role::Check, Role::CheckOnce, Role::Eventually, Role::Finally];
-const KEYS: [&str; 18] = [
+const KEYS: [&str; 19] = [
     "service",
     "template",
     "setup",
@@ -278,6 +278,7 @@ const KEYS: [&str; 18] = [
     "results",
     "cases",
     "pass",
+    "verdicts",
     "phases",
 ];
 const PARALLEL_HOSTS: usize = 3;

@@ -13,11 +13,11 @@ use crate::channels::Side;
 use crate::files::Ino;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::linux::open_files::File;
 use crate::linux::storage::FileUse;
 use crate::linux::streams::Outlet;
 use crate::linux::threads::{Interest, Until};
+use crate::linux::{Stepper, environment};
 use crate::shared::clock::TICK_NS;
 use crate::sys::Descriptor;
 
@@ -88,6 +88,11 @@ impl Stepper {
     pub(super) fn write(&mut self, call: &Call) -> Result<Action, Errno> {
         let transfer = &Transfer::of(call);
         assert!(transfer.writes);
+        if let (libc::SYS_write, [2, _, length, ..]) = (call.number(), call.arguments())
+            && environment::is_java_notice(length, || transfer.gather(usize::MAX).ok())
+        {
+            return Ok(Action::Return(length as i64));
+        }
         if let Some(socket) = self.socket_of(call, transfer.fd) {
             return self.send(transfer, socket, 0);
         } else if let Some(channel) = self.channel_of(call, transfer.fd) {

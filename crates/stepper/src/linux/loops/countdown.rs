@@ -82,6 +82,8 @@ impl Stepper {
         registers.rip = address + PAUSE.len() as u64;
         if is_probed || !countdown.pass(registers, moment) {
             let _ = tracee.patch(address, &[NOP_PREFIX]);
+            // A later breakpoint at this address belongs to someone else.
+            self.process_mut().loops.countdowns.remove(&address);
         }
         tracee.set_registers(registers);
         !is_probed

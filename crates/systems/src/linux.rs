@@ -1,8 +1,8 @@
 //! Runs a suite on Linux itself, in real time, and reads its results as those of a seed are read.
 //!
-//! Where the machine allows namespaces and overlays, the suite gets a copy-on-write view of its folder, and
-//! its processes end with it. Otherwise it runs as it does in the user's shell. It keeps the network in both
-//! cases, since that is one of the differences to be found.
+//! For `--compare`, where the machine allows namespaces and overlays, the suite gets a copy-on-write view of
+//! its folder, and its processes end with it. Otherwise it runs as it does in the user's shell. It keeps the
+//! network in both cases, since that is one of the differences to be found.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -11,16 +11,19 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::string::FromUtf8Error;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use ovid_agent::text::print_note;
-use ovid_search::real_now;
-use ovid_shell::{Ending, describe_exit, quoted};
+use ovid_agent::text::{print_note, print_result};
+use ovid_search::{is_time_up, real_now};
+use ovid_shell::{Ending, describe_exit, excerpt, quotation, quoted};
 use ovid_suites::{FOLDER, Outputs, Part, Progress, Suite, TestResult};
 use rustix::process::{Pid, Signal, kill_process_group};
+use serde::Serialize;
+use serde_json::json;
 
-use crate::run::Session;
+use crate::file::{System, Test};
 
 /// A private folder outside the suite's own. Dropping it removes it.
 struct Workspace {
@@ -30,34 +33,73 @@ struct Workspace {
     is_isolated: bool,
 }
 
-pub(super) fn run(session: &Session<'_>, folder: &Path) -> anyhow::Result<Vec<TestResult>> {
-    let test = &session.subject.test;
-    let suite = test.suite.as_ref().expect("only a suite has tests to compare");
-    let workspace = Workspace::new(folder).context("cannot prepare the run on Linux")?;
+/// The keys are those of a seed in the JSON report, as far as it has them.
+#[derive(Default, Serialize)]
+struct Results {
+    tests: Vec<TestResult>,
+    may_lack_tests: bool,
+    /// The first that no test explains.
+    failure: Option<String>,
+    /// The last lines of the last part.
+    output: String,
+}
+
+/// Runs a suite for `--compare`. `folder` is its working directory.
+pub(crate) fn compare(
+    test: &Test,
+    folder: &Path,
+    is_stopped: &dyn Fn() -> bool,
+) -> anyhow::Result<Vec<TestResult>> {
+    let mut workspace = Workspace::new(folder).context("cannot prepare the run on Linux")?;
+    workspace.isolate();
     print_note(if workspace.is_isolated {
         "running the suite on Linux itself, in a copy of its folder"
     } else {
         "running the suite on Linux itself, in its real folder, because this machine cannot isolate it"
     });
-    let mut progress = Progress::default();
+    Ok(run(test, &workspace, is_stopped)?.tests)
+}
+
+/// Runs a suite for the grader, whose sandbox isolates it. The suite could replace a file with the results,
+/// but cannot reach our standard output.
+pub(crate) fn print(system: &System, folder: &Path, stop: &AtomicBool) -> anyhow::Result<()> {
+    let workspace = Workspace::new(folder).context("cannot prepare the run on Linux")?;
+    let results = run(&system.test, &workspace, &|| stop.load(Ordering::Relaxed))?;
+    let mut report = json!(results);
+    report["is_plain_suite"] = json!(system.is_plain_suite() && system.setup.is_none());
+    Ok(print_result(&report.to_string())?)
+}
+
+fn run(test: &Test, workspace: &Workspace, is_stopped: &dyn Fn() -> bool) -> anyhow::Result<Results> {
+    let suite = test.suite.as_ref().context("only a suite can run on Linux itself")?;
+    let (mut progress, mut results) = (Progress::default(), Results::default());
     for part in suite.parts() {
         let mut child = workspace.start(suite, part).context("cannot start the suite on Linux")?;
-        let status = wait(&mut child, test.timeout, session)?;
-        ensure!(!session.is_stopped(), "the run on Linux was interrupted");
+        let status = wait(&mut child, test.timeout, &|| is_stopped() || is_time_up())?;
+        ensure!(!is_stopped(), "the run on Linux was interrupted");
         let how = status.map_or_else(|| "no end in time".to_owned(), describe_exit);
-        let ending = Ending { code: status.and_then(|it| it.code()), how, ..Ending::default() };
-        let (reading, doubt) = part.read(suite, &workspace, &ending).context("cannot read its results")?;
+        let tails = [workspace.standard_output()?, workspace.standard_error()?].map(|it| excerpt(&it));
+        tails.join("\n").trim().clone_into(&mut results.output);
+        let (code, output) = (status.and_then(|it| it.code()), quotation(&results.output));
+        let ending = Ending { code, how, output, ..Ending::default() };
+        let (reading, doubt) = part.read(suite, workspace, &ending).context("cannot read its results")?;
+        let failure = part.failure_outside_tests(&reading, &ending, suite).map(|it| it.text);
+        results.failure = results.failure.or(failure).or(doubt.clone().filter(|_| !suite.is_implied));
         progress.add(suite, reading, doubt);
     }
-    Ok(progress.finish(suite).0)
+    Ok(Results { may_lack_tests: progress.may_lack_tests, tests: progress.finish(suite).0, ..results })
 }
 
 /// Also kills what is left of the child's process group.
 #[expect(clippy::disallowed_methods, reason = "this run is in real time")]
-fn wait(child: &mut Child, timeout: Duration, session: &Session<'_>) -> io::Result<Option<ExitStatus>> {
+fn wait(
+    child: &mut Child,
+    timeout: Duration,
+    is_stopped: &dyn Fn() -> bool,
+) -> io::Result<Option<ExitStatus>> {
     let deadline = real_now() + timeout;
     let mut status = child.try_wait()?;
-    while status.is_none() && real_now() < deadline && !session.is_stopped() {
+    while status.is_none() && real_now() < deadline && !is_stopped() {
         std::thread::sleep(POLL_INTERVAL);
         status = child.try_wait()?;
     }
@@ -76,16 +118,21 @@ impl Workspace {
         );
         let home = std::env::temp_dir().canonicalize()?.join(name);
         DirBuilder::new().mode(0o700).create(&home)?;
-        let mut workspace = Self { is_isolated: !home.starts_with(folder), home, folder: folder.to_owned() };
+        let workspace = Self { is_isolated: false, home, folder: folder.to_owned() };
         fs::create_dir(workspace.home.join("layers"))?;
         // The times of files are coarse.
         File::create(workspace.home.join(STAMP))?
             .set_modified(workspace.home.metadata()?.modified()? - POLL_INTERVAL)?;
-        if workspace.is_isolated {
-            let probe = workspace.command("true").stdout(Stdio::null()).stderr(Stdio::null()).status();
-            workspace.is_isolated = probe.is_ok_and(|status| status.success());
-        }
         Ok(workspace)
+    }
+
+    /// Uses namespaces from now on, if they work.
+    fn isolate(&mut self) {
+        self.is_isolated = !self.home.starts_with(&self.folder);
+        if self.is_isolated {
+            let probe = self.command("true").stdout(Stdio::null()).stderr(Stdio::null()).status();
+            self.is_isolated = probe.is_ok_and(|status| status.success());
+        }
     }
 
     fn start(&self, suite: &Suite, part: &Part) -> io::Result<Child> {
@@ -105,6 +152,10 @@ impl Workspace {
                 String::from_utf8(bytes).map_or_else(FromUtf8Error::into_bytes, |it| relocated(&it).into()),
             )?;
             fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
+        }
+        for path in &installation.old_reports {
+            assert!(!self.is_isolated, "a command after `--` has no `results`");
+            fs::remove_file(self.folder.join(path))?;
         }
         let mut line = relocated(&part.command().text);
         if installation.has_runner_reports() {
@@ -161,8 +212,14 @@ impl Outputs for Workspace {
         if path.exists() { read(&path) } else { Ok(String::new()) }
     }
 
-    fn xml_reports(&self, _results: &Path) -> io::Result<Vec<String>> {
-        Ok(Vec::new())
+    fn xml_reports(&self, results: &Path) -> io::Result<Vec<String>> {
+        let results = self.folder.join(results);
+        let mut paths: Vec<_> =
+            results.read_dir().into_iter().flatten().flatten().map(|it| it.path()).collect();
+        paths.push(results.clone());
+        paths.retain(|path| path.is_file() && ovid_suites::is_report(path, &results));
+        paths.sort();
+        paths.iter().map(|path| read(path)).collect()
     }
 
     fn runner_reports(&self) -> io::Result<Vec<String>> {

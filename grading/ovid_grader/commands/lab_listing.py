@@ -1,0 +1,287 @@
+"""Learns the tests of a lab from runs of its suite.
+
+The best code to run it against is the lab's solution. Next come a stand-in without any code, the lab's skeleton and its
+starters, and last the uploads that are about to be graded. A runner that names its tests without running them is right
+with any code. Any other run may report too few tests, or a file that does not load as a test. So it counts alone only
+if it is the solution's, or if nothing has failed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from pathlib import Path
+
+from ovid_grader.commands import hidden_paths
+from ovid_grader.commands import options as command_line
+from ovid_grader.course.class_records import FOLDER as RECORDS
+from ovid_grader.course.class_records import Records
+from ovid_grader.intake import class_export, given_submission, scripts, uploads
+from ovid_grader.judge import runtimes
+from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
+from ovid_grader.judge.system_run import SystemTester
+from ovid_grader.judge.tester import Settings
+from ovid_grader.lab.cases import UsageError
+from ovid_grader.lab.suite_listing import Listing, Test
+from ovid_grader.lab.system_lab import FILE, WHOLE, SystemCase, SystemLab
+from ovid_grader.report.progress import Progress
+from ovid_grader.sandbox.isolation import Isolation
+from ovid_grader.sandbox.sandbox import Sandboxes
+from ovid_grader.sandbox.work_folder import WorkFolder
+from ovid_master.system import own_program
+from ovid_master.system.text import printable
+
+SOLUTION, STAND_IN, UPLOAD, UPLOADS = (
+    "the lab's solution",
+    "a stand-in for the upload",
+    "the upload",
+    "the uploads",
+)
+UPLOADS_MAX, FILES_MAX, FILE_BYTES_MAX, LINES_MAX = 8, 2000, 1 << 20, 6
+DEFINITION = re.compile(
+    r"""\b(?:fn|func|def|void) +(\w+)|\b(?:test|it)\( *["'`][^\n]{0,200}?\b(\w+)\W{0,9}?["'`] *,"""
+)
+JAVASCRIPT = (".js", ".cjs", ".mjs", ".jsx", ".ts", ".tsx")
+REMEDY = 'Check them with --list. To be sure, add solution/ to the lab, or list "tests" in lab.json'
+
+
+def find(lab: SystemLab, options: argparse.Namespace, progress: Progress) -> Listing | None:
+    """The lab's tests, or None if those of earlier versions must count, or if no run reports any."""
+    if options.listing:
+        return Listing.from_text(Path(options.listing).read_text(encoding="utf-8"))
+    if _keeps_earlier_verdicts(lab, options):
+        return None
+    own_program.offer()
+    sandboxes = Sandboxes()
+    with contextlib.ExitStack() as stack:
+        stack.callback(progress.end)
+        stack.callback(sandboxes.stop)
+        isolation = command_line.isolation_of(options, False, sandboxes)
+        stack.callback(isolation.release)
+        work = stack.enter_context(contextlib.closing(WorkFolder())).path
+        search = _Search(lab, options, isolation, sandboxes, work, progress.show)
+        listing = search.run()
+    # The solution's trouble is the teacher's to fix. Otherwise the latest code was the most complete.
+    origin = SOLUTION if SOLUTION in search.troubles else next(reversed(search.troubles), None)
+    if origin is not None and (listing is None or (origin == SOLUTION and listing.origin != SOLUTION)):
+        lines = "\n    ".join(map(printable, search.troubles[origin].splitlines()[-LINES_MAX:]))
+        lab.notes.append(f"a run with {origin} could not list the tests:\n    {lines}")
+    return listing
+
+
+def _keeps_earlier_verdicts(lab: SystemLab, options: argparse.Namespace) -> bool:
+    for folder in options.merge or [options.out] * bool(options.out and options.keep_verdicts):
+        records = Records(folder, lab.name())
+        stored = (records.load(path.stem) for path in Path(folder, RECORDS).glob("*.json"))
+        if any(record and record.predates_listing() for record in stored):
+            return True
+    return False
+
+
+@dataclass
+class _Search:
+    """The runs for one lab."""
+
+    lab: SystemLab
+    options: argparse.Namespace
+    isolation: Isolation
+    sandboxes: Sandboxes
+    work: str
+    show: Callable[[str], None]
+    troubles: dict[str, str] = field(default_factory=dict)  # what went wrong with each kind of code
+
+    def run(self) -> Listing | None:
+        doubtful: list[Listing] = []
+        for origin, folder in self._trusted_code():
+            listing = self._list(origin, folder)
+            if _is_certain(listing) or (origin == SOLUTION and listing.is_complete):
+                return listing
+            doubtful.append(listing)
+        certain: list[Listing] = []
+        for folder in islice(self._uploads(), UPLOADS_MAX) if self.lab.is_shared else []:
+            listing = self._list(UPLOADS if self.options.export else UPLOAD, folder)
+            # One student cannot decide for the class.
+            if _is_certain(listing) and any(listing.names() == other.names() for other in certain):
+                return self._joined(listing, [each for each in doubtful if each.origin != UPLOADS])
+            (certain if _is_certain(listing) else doubtful).append(listing)
+        best = max(certain or doubtful, key=lambda it: (len(it.names("passed")), len(it.tests)))
+        if not best.tests or not (certain or best.names("passed") or len(best.tests) > 1):
+            return None
+        return self._joined(best, certain + doubtful)
+
+    @staticmethod
+    def _joined(best: Listing, others: list[Listing]) -> Listing:
+        """Adds the tests of the runs that have got far enough to agree on one."""
+        tests = {test.name: test for test in best.tests}
+        for other in others:
+            if not other.names().isdisjoint(best.names()):
+                tests |= {test.name: test for test in other.tests if test.name not in tests}
+        is_named = all(test.is_selectable or test.outcome == "skipped" for test in tests.values())
+        warning = f"warning: an upload can affect which tests a run reports. {REMEDY}"
+        return Listing([*tests.values()], best.is_complete, best.origin, [warning] * (not is_named))
+
+    def _trusted_code(self) -> Iterator[tuple[str, str]]:
+        lab = self.lab
+        if os.path.isdir(lab.solution) and lab.is_shared:
+            yield SOLUTION, lab.solution
+        stand_in = Path(self.work, "stand-in")
+        stand_in.mkdir()
+        # Python's reporter invents the missing modules.
+        for name in (name for name in lab.sources if not name.endswith(".py") and lab.is_shared):
+            (stand_in / name).parent.mkdir(parents=True, exist_ok=True)
+            (stand_in / name).touch()
+        yield STAND_IN, str(stand_in)
+        if not lab.is_shared:
+            system = lab.outline(FILE, lab.files)
+            # Building images takes long, and needs the teacher's consent.
+            if os.path.isdir(lab.solution) and "containers" not in system.keys and not system.compose:
+                yield SOLUTION, lab.solution
+            return
+        if lab.sources and all(Path(lab.home(), name).is_file() for name in lab.sources):
+            yield "the lab's skeleton", lab.home()
+        for folder in sorted(Path(lab.home(), "starters").glob("[!.]*/")):
+            yield printable(f"starters/{folder.name}"), str(folder)
+
+    def _uploads(self) -> Iterator[str]:
+        """A mistake in them is reported when they are graded."""
+        options, markers = self.options, given_submission.markers(self.lab)
+        if options.export is None and options.submission is not None:
+            with (
+                contextlib.suppress(UsageError),
+                given_submission.opened(options.submission, markers) as given,
+            ):
+                yield from [given.folder] * (given.problem is None)
+        elif options.export is not None:
+            os.mkdir(unpacked := os.path.join(self.work, "export"))
+            with contextlib.suppress(UsageError):
+                students = class_export.read(
+                    options.export, unpacked, required=uploads.signs(markers)
+                ).students
+                attempts = {
+                    tuple(each.attempts[-1].paths): each.attempts[-1] for each in students if each.attempts
+                }
+                for number, attempt in enumerate(attempts.values()):
+                    with contextlib.suppress(uploads.Unusable):
+                        yield uploads.prepare(attempt, os.path.join(self.work, str(number)), markers).folder
+
+    def _list(self, origin: str, folder: str) -> Listing:
+        self.show(f"listing the tests with {origin}")
+        with contextlib.closing(self._submission(origin, folder)) as submission:
+            limits = command_line.limits_of(self.options)
+            try:
+                build_limits = replace(limits, seconds=self.options.build_limit or BUILD_SECONDS)
+                submission.build(build_limits, False, self.options.build_network, self.show)
+            except BuildFailed as failure:
+                self.troubles[origin] = failure.finding.text
+                return Listing([], False, origin)
+            runtimes.fix_path(submission)
+            tester = SystemTester(self.lab, submission, Settings(limits))
+            listing = self._run(tester, origin, False)
+            if self.lab.hidden_files:
+                listing = listing.with_hidden(self._run(tester, origin, True))
+        return Listing(self._of_lab(listing, origin, folder), listing.is_complete, origin)
+
+    def _run(self, tester: SystemTester, origin: str, has_hidden_files: bool) -> Listing:
+        # Linux runs the suite without its servers, which a stand-in lacks.
+        case = SystemCase(WHOLE, "", "", "", has_hidden_files=has_hidden_files)
+        is_virtual = not self.isolation.why_no_virtual_time and (
+            origin == SOLUTION or not self.lab.has_servers(case)
+        )
+
+        def run(seed: int | None, flags: list[str]) -> Listing:
+            done = tester.run_suite(replace(case, seed=seed), flags)
+            if isinstance(done, BuildFailed):
+                self.troubles[origin] = done.finding.text
+                return Listing([], False)
+            findings = (done.report.get("shown") or {}).get("findings", [])
+            if said := done.report.get("error") or done.report.get("failure") or "\n".join(findings):
+                self.troubles.setdefault(origin, said)
+            listing = Listing.of_seed(done.report["seeds"][0] if done.report.get("seeds") else done.report)
+            return replace(listing, is_complete=listing.is_complete and done.finished.outcome.limit is None)
+
+        listing = run(1 if is_virtual else None, ["--only-list"])
+        if origin != SOLUTION or not is_virtual:
+            return listing
+        if not listing.is_complete and not self.lab.has_servers(case):
+            return run(None, ["--only-list"])
+        files = self.lab.files | self.lab.hidden_files
+        if listing.names("") and any("skip" in file.text.lower() for file in files.values()):
+            # Only a run shows the tests that skip themselves.
+            skipped = run(1, []).names("skipped")
+            listing.tests = [
+                replace(it, outcome="skipped") if it.name in skipped else it for it in listing.tests
+            ]
+        return listing
+
+    def _of_lab(self, listing: Listing, origin: str, folder: str) -> list[Test]:
+        """Leaves out the code's own tests, and the files that a runner reports as tests if they end early."""
+        files = self.lab.files | self.lab.hidden_files
+        ours = set(re.findall(r"\w+", "\n".join([*files, *(file.text for file in files.values())])))
+        tests = listing.tests
+        if any(_last_word(test) not in ours for test in tests):
+            theirs = _defined(Path(folder)) - ours
+            tests = [test for test in tests if _last_word(test) not in theirs]
+        if origin == SOLUTION:
+            return tests
+        if not _is_certain(listing):
+            tests = [test for test in tests if not test.name.endswith(JAVASCRIPT)]
+        if listing.names(""):
+            return tests
+        # The tests have run, and may have skipped themselves only because this code lacks a feature.
+        return [replace(test, outcome="failed") if test.outcome == "skipped" else test for test in tests]
+
+    def _submission(self, origin: str, folder: str) -> Submission:
+        lab, options = self.lab, self.options
+        private = [options.export, options.out, options.roster, options.extension_file, options.groups]
+        paths = [*hidden_paths.of_lab(lab, lab.home()), *options.hide, *filter(None, private), self.work]
+        hidden = {os.path.realpath(path) for path in paths if os.path.exists(path)} - {
+            os.path.realpath(folder)
+        }
+        is_real = origin != STAND_IN
+        return Submission(
+            folder,
+            self.isolation,
+            self.sandboxes,
+            command_line.limits_of(options),
+            sorted(hidden),
+            kept_environment=options.env,
+            programs=lab.programs * is_real,
+            has_stopall=False,
+            may_use_ovid=options.allow_ovid or lab.owns(folder),
+            has_stepper=True,
+            shown=[*map(os.path.realpath, options.show)],
+            sources=lab.sources * is_real,
+            supplied={
+                name: file for name, file in lab.supplied().items() if is_real or name != scripts.BUILD
+            },
+            dropped=lab.dropped(),
+            commands=lab.commands(),
+            is_for_hosts=True,
+        )
+
+
+def _is_certain(listing: Listing) -> bool:
+    return (
+        listing.is_complete
+        and bool(listing.names() - listing.names("skipped"))
+        and not listing.names("failed")
+    )
+
+
+def _last_word(test: Test) -> str:
+    return str(["", *re.findall(r"\w+", test.name)][-1])
+
+
+def _defined(folder: Path) -> set[str]:
+    """The names of functions, and the last words of the descriptions of tests."""
+    words: set[str] = set()
+    for path in islice(folder.rglob("*"), FILES_MAX):
+        if path.is_file() and not path.is_symlink() and path.stat().st_size <= FILE_BYTES_MAX:
+            found = DEFINITION.findall(path.read_text(encoding="utf-8", errors="replace"))
+            words.update(map("".join, found))
+    return words

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import itertools
 import os
 import subprocess
 import time
@@ -17,6 +18,7 @@ NO_ANSWER = 0
 ANSWER_SECONDS, PROGRESS_SECONDS = 1, 10
 
 Reply = tuple[int, str]  # the status and the body
+_USES = itertools.count()
 
 
 def get(server: int, key: int) -> Reply:
@@ -42,6 +44,16 @@ def start(server: int) -> None:
     require(
         within(PROGRESS_SECONDS, lambda: get(server, 0)[0] != NO_ANSWER), f"server {server} does not restart"
     )
+
+
+def empty_servers() -> None:
+    """The grader starts a cluster for each test, but a plain `ovid test` runs all tests on one."""
+    if next(_USES) > 0:
+        control("kill", *SERVERS)
+        control("heal")
+        control("wipe", *SERVERS)
+        for server in SERVERS:
+            start(server)
 
 
 def isolate(server: int) -> None:

@@ -17,16 +17,16 @@ from cluster import (
     PROGRESS_SECONDS,
     SERVERS,
     Reply,
-    append,
     expect,
     expect_at,
     get,
     move,
-    require,
 )
+from history import History
 
 KEYS, CLIENTS = (0, 1, 8), ("a", "b", "c")
 LOAD_SECONDS, BEAT_SECONDS = 6, 0.3
+OLD_COPY_CHANCE = 0.25
 # Longer than all faults and the progress after them.
 RETRY_SECONDS = 60
 
@@ -34,10 +34,7 @@ RETRY_SECONDS = 60
 class Load(unittest.TestCase):
     def setUp(self) -> None:
         self.ends_at = time.monotonic() + LOAD_SECONDS
-        # For each key: the words that were sent, with those acknowledged before each; and all values read.
-        self.sent: dict[int, dict[str, set[str]]] = {key: {} for key in KEYS}
-        self.acknowledged: dict[int, set[str]] = {key: set() for key in KEYS}
-        self.reads: dict[int, list[list[str]]] = {key: [] for key in KEYS}
+        self.history = History()
 
     def test_moves_under_faults(self) -> None:
         with ThreadPoolExecutor(len(CLIENTS) + 1) as pool:
@@ -48,8 +45,6 @@ class Load(unittest.TestCase):
         for key in KEYS:
             owner, value = self.read(key)
             expect_at(owner, key, value)
-            for words in self.reads[key]:
-                require(value.split()[: len(words)] == words, f"key {key} was {words}, but ends as {value!r}")
 
     def beat(self) -> bool:
         """Waits for the next moment at which all threads act, so that their requests race."""
@@ -61,27 +56,19 @@ class Load(unittest.TestCase):
             at_owner(partial(move, shard=random.choice((0, 1)), to=random.choice(SERVERS)), ACCEPTED)
 
     def write(self, client: str) -> None:
-        number = 0
         while self.beat():
-            number += 1
-            key, word = random.choice(KEYS), f"{client}{number}"
-            self.sent[key][word] = self.acknowledged[key].copy()
-            at_owner(partial(append, key=key, text=f"{word} ", client=client, number=number), OK)
-            self.acknowledged[key].add(word)
+            request = self.history.begin(random.choice(KEYS), client)
+            at_owner(request.send, OK)
+            self.history.acknowledge(request)
+            if random.random() < OLD_COPY_CHANCE:
+                at_owner(random.choice(self.history.acknowledged).send, OK)
             if random.random() < 0.5:
                 self.read(random.choice(KEYS))
 
     def read(self, key: int) -> tuple[int, str]:
-        """A read has each word that was acknowledged or read before it began, once and in a possible order."""
-        known = self.acknowledged[key].union(*self.reads[key])
+        known = self.history.known(key)
         owner, value = at_owner(partial(get, key=key), OK)
-        words, place = value.split(), f"key {key} is {value!r} at server {owner}"
-        require(known <= set(words), f"{place}, which lacks {sorted(known - set(words))}")
-        for index, word in enumerate(words):
-            require(word in self.sent[key], f"{place}, but nobody has appended {word}")
-            require(word not in words[:index], f"{place}, with {word} twice")
-            require(self.sent[key][word] <= set(words[:index]), f"{place}, with {word} too early")
-        self.reads[key].append(words)
+        self.history.check(key, known, owner, value)
         return owner, value
 
 

@@ -14,6 +14,7 @@ from cluster import (
     append,
     arrives,
     control,
+    empty_servers,
     expect,
     expect_at,
     get,
@@ -24,17 +25,8 @@ from cluster import (
 
 
 class Scenario(unittest.TestCase):
-    is_first = True
-
     def setUp(self) -> None:
-        # The grader starts a cluster for each test, but a plain `ovid test` runs all tests on one.
-        if not Scenario.is_first:
-            control("kill", *SERVERS)
-            control("heal")
-            control("wipe", *SERVERS)
-            for server in SERVERS:
-                start(server)
-        Scenario.is_first = False
+        empty_servers()
 
 
 class Serve(Scenario):

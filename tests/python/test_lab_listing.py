@@ -105,6 +105,26 @@ class Python(WithSuiteLab):
         self.expect({"clock.py": f"{CLOCK}UNDONE = True"}, ["correct", "wrong"])
         self.assertIn("was skipped", self.said)
 
+    def test_a_stand_in_decides_no_skip(self):
+        tests = "import pytest\nclock = pytest.importorskip('clock')\ndef test_a(): ...\n"
+        tests += "@pytest.mark.skipif('reset' not in dir(clock), reason='')\ndef test_b(): ...\n"
+        tests += "@pytest.mark.skip\ndef test_c(): ...\n"
+        self.make({"system.toml": 'test.suite = "python3 -m pytest"', "lab.json": "{}", "test_x.py": tests})
+        self.assertEqual([*self.listed()], ["test_x.py::test_a", "test_x.py::test_b"])
+        write(self.lab, {"solution/clock.py": CLOCK})
+        self.assertEqual([*self.listed()], ["test_x.py::test_a"])
+
+    def test_a_module_that_cannot_be_imported_costs_only_its_own_points(self):
+        self.make({**OWN_RUNNER, "tests/test_more.py": "from clock import reset\n" + CLOCK_TESTS})
+        self.expect_virtual({"clock.py": CLOCK}, ["correct", "wrong"], "-k", "test_later")
+        self.assertIn("cannot import name 'reset'", self.said)
+
+    def test_a_test_may_rely_on_the_one_before_it(self):
+        tests = "import unittest, clock\nclass T(unittest.TestCase):\n    def test_1(self): clock.now = 1\n"
+        self.make({**OWN_RUNNER, "tests/test_clock.py": tests + "    def test_2(self): assert clock.now\n"})
+        self.expect_virtual({"clock.py": ""}, ["correct"], "-k", "test_2")
+        self.assertIn("relies on the ones before it", self.said)
+
     def test_a_test_with_a_skipped_subtest_passes(self):
         rows = "    def test_rows(self):\n        for n in (0, 1):\n"
         rows += "            with self.subTest(n): n or self.skipTest('')\n"
@@ -162,12 +182,18 @@ class Gradescope(WithSuiteLab):
         self.assertIn("already graded", self.said)
 
     def test_a_machine_without_the_package_blames_no_student(self):
-        self.expect({"clock.py": CLOCK}, ["not run"])
+        self.expect({"clock.py": CLOCK}, ["not run"] * 3)
         self.assertIn("gradescope-utils is not installed", self.said)
+
+    def test_a_lab_that_lists_its_tests_has_their_weights_unless_it_declines(self):
+        settings = {**json.loads(WEIGHTED["lab.json"]), "tests": {"rows": "test_clock.T.test_rows"}}
+        for more, points in (({}, 4), ({"weights": False}, 1)):
+            write(self.lab, {"lab.json": json.dumps(settings | more)})
+            self.assertEqual(self.listed(), {"rows": points})
 
     @unittest.skipUnless(os.uname().machine == "x86_64", "Gradescope runs x86-64")
     def test_the_autograder_has_the_weights_and_installs_the_package(self):
-        self.grade("--autograder-zip", self.folder / "a.zip", *self.words)
+        self.grade("--autograder-zip", self.folder / "a.zip")
         with zipfile.ZipFile(self.folder / "a.zip") as archive:
             self.assertIn(b"pip install gradescope-utils\n", archive.read("setup.sh"))
             self.assertEqual(sorted(json.loads(archive.read("lab/lab.json"))["points"].values()), [0, 3, 4])
@@ -181,6 +207,19 @@ class Scripts(WithSuiteLab):
         self.assertEqual([test["name"] for test in tests], ["small test", "large"])
         self.assertEqual(len({test["checks"]["hash"] for test in tests}), 1)
         self.assertIn("expected 50", tests[1]["explanation"])
+
+    def test_a_script_that_stops_without_a_verdict_gives_no_full_marks(self):
+        self.make(
+            {**VERDICTS, "check": "#!/bin/sh\necho 'a: PASS'\n[ -s add.py ] || exit 1\necho 'b: PASS'\n"}
+        )
+        self.expect_virtual({"add.py": ""}, ["correct", "wrong"])
+
+    @needs("node")
+    def test_the_tests_of_a_solution_or_an_upload_are_not_the_labs(self):
+        test = 'require("node:test")("adds", () => {});\n'
+        files = {"system.toml": 'test.suite = "node --test"', "lab.json": '{"files": ["a.test.js"]}'}
+        self.make({**files, "a.test.js": test, "solution/own.test.js": test})
+        self.assertEqual([*self.listed()], ["a.test.js > adds"])
 
     def test_a_pattern_describes_other_lines(self):
         system = "[test]\nsuite = './check'\nverdicts = '^(?<name>\\S+) is (?:(?<passed>good)|bad)$'\n"
@@ -218,10 +257,19 @@ class Compiled(WithSuiteLab):
         self.make({**files, "solution/work.go": "package work\nconst ok = true\n"})
         self.assertEqual(self.listed(), {"TestOneA": 1})
 
+    @needs("go")
+    def test_a_package_that_does_not_compile_costs_only_its_own_points(self):
+        files = {"system.toml": 'test.suite = "go test -vet=off ./..."', "go.mod": "module work\n"}
+        files["lab.json"] = '{"files": ["go.mod", "*/*_test.go"], "tests": ["a.TestOneA", "b.TestOneA"]}'
+        self.make({**files, "a/a_test.go": GO_TESTS, "b/b_test.go": GO_TESTS})
+        upload = {"a/a.go": "package work\nconst ok = true\n", "b/b.go": "package work\n"}
+        self.expect_virtual(upload, ["correct", "wrong"])
+        self.assertIn("undefined: ok", self.said)
+
     @needs("cargo")
     def test_cargo_has_the_labs_tests_and_not_those_of_the_upload(self):
         self.make(CARGO)
-        main = 'fn main() { print!("5") }\n#[test] fn mine() {}\n'
+        main = 'fn main() { print!("5") }\n#[test] fn five() {}\n'
         # The sandbox's user may be unable to reach the installation.
         root = run("rustc", "--print", "sysroot").stdout.strip()
         with mock.patch.dict(ENVIRONMENT, PATH=f"{root}/bin:{os.environ['PATH']}"):

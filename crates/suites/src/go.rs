@@ -94,12 +94,13 @@ pub(crate) fn read(output: &str, names_packages: bool) -> Reading {
     all
 }
 
-/// Reads the output of `-list`. Examples, benchmarks and fuzz targets are left out.
+/// Reads the output of `-list`. Benchmarks are left out, since they do not run by default.
 pub(crate) fn read_list(output: &str) -> Reading {
     let mut packages = vec![("", Reading { has_ended: true, ..Reading::default() })];
     for line in output.lines() {
         let (name, package) = packages.last_mut().expect("it is never empty");
-        if line.starts_with("Test") && line.chars().all(|it| it.is_alphanumeric() || it == '_') {
+        let is_test = ["Test", "Example", "Fuzz"].iter().any(|kind| line.starts_with(kind));
+        if is_test && line.chars().all(|it| it.is_alphanumeric() || it == '_') {
             package.list(line);
         } else if let Some(summary) = line.strip_prefix("ok  \t") {
             *name = summary.split_whitespace().next().unwrap_or_default();

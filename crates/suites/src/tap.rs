@@ -53,7 +53,10 @@ fn result(line: &str, place: usize) -> Option<(String, Outcome)> {
     if !rest.is_empty() && !rest.starts_with(' ') {
         return None;
     }
-    let (description, directive) = rest.split_once(" #").unwrap_or((rest, ""));
+    // In `case #1`, the sign belongs to the description.
+    let is_number = |text: &str| text.starts_with(|it: char| it.is_ascii_digit());
+    let sign = rest.match_indices(" #").map(|(at, _)| at).find(|&at| !is_number(&rest[at + 2..]));
+    let (description, directive) = sign.map_or((rest, ""), |at| (&rest[..at], &rest[at + 2..]));
     let directive = directive.trim_start().to_ascii_lowercase();
     let is_skipped =
         directive.starts_with("todo") || directive.starts_with("skip") && outcome == Outcome::Passed;

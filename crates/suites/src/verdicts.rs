@@ -24,21 +24,37 @@ pub(crate) fn read(output: &str, pattern: Option<&Regex>) -> Reading {
             continue;
         };
         let outcome = if found.name("passed").is_some() { Outcome::Passed } else { Outcome::Failed };
-        reading.add(name, outcome, &std::mem::take(&mut details));
+        let name = match pattern {
+            Some(_) => name.into(),
+            None if TOTAL.is_match(name) => continue,
+            None if outcome == Outcome::Passed => DURATION.replace(name, ""),
+            None => DURATION.replace(REASON.split(name).next().unwrap_or(name), ""),
+        };
+        reading.add(&name, outcome, &std::mem::take(&mut details));
     }
     reading.may_lack_tests = reading.has_failure();
     reading
 }
 
-/// A name must be the same in a pass and in a failure, so a reason after it is left out.
+fn regex(text: &str) -> Regex {
+    Regex::new(text).expect("the patterns are valid")
+}
+
 static USUAL: LazyLock<[Regex; 2]> = LazyLock::new(|| {
     let word = "(?:(?<passed>PASS(?:ED)?)|FAIL(?:ED)?)";
-    let reason = r"(?:(?:: | -+ | \(|, ).*)?";
     [
-        format!(r"^[-=*#> ]*\[? *{word}(?: *\]:?|:) +(?<name>\S.*?){reason}$"),
-        format!(r"^[-=*#> ]*(?<name>\w.*?)(?::| *\.{{3,}}) *\[?{word}\]?[.!]?{reason}$"),
+        regex(&format!(r"^[-=*#> ]*\[? *{word}(?: *\]:?|:) +(?<name>\S.*)$")),
+        regex(&format!(
+            r"^[-=*#> ]*(?<name>\w.*?)(?::| *\.{{3,}}) *\[?{word}\]?[.!]?(?:(?:: | -+ | \(|, ).*)?$"
+        )),
     ]
-    .map(|text| Regex::new(&text).expect("the patterns are valid"))
 });
-static COLOUR: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new("\x1b\\[[0-9;]*m").expect("the pattern is valid"));
+/// The rest of a summary such as `PASSED: 3 of 5`.
+static TOTAL: LazyLock<Regex> = LazyLock::new(|| regex(r"^\d+ *(?:$|[/,(|]|of |out |tests?\b)"));
+/// A name must be the same in all runs, whether they pass or fail.
+static DURATION: LazyLock<Regex> =
+    LazyLock::new(|| regex(r" +[(\[]?(?:in )?\d*\.?\d+ ?(?:ms|s|sec|seconds)[)\]]$"));
+static REASON: LazyLock<Regex> = LazyLock::new(|| {
+    regex(r"(?i)(?:: | -+ | \(|, )[^:(]*\b(?:expected|got|wanted|error|timed out|exit|mismatch|differs?)\b")
+});
+static COLOUR: LazyLock<Regex> = LazyLock::new(|| regex("\x1b\\[[0-9;]*m"));

@@ -26,8 +26,10 @@ from ovid_grader.judge import runtimes
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
 from ovid_grader.judge.system_run import SystemTester
 from ovid_grader.judge.tester import Settings
+from ovid_grader.lab import suite_names
 from ovid_grader.lab.cases import UsageError
-from ovid_grader.lab.suite_listing import Listing, Test
+from ovid_grader.lab.lab_files import Files
+from ovid_grader.lab.suite_listing import Listing, Test, without_parameters
 from ovid_grader.lab.system_lab import FILE, WHOLE, SystemCase, SystemLab
 from ovid_grader.report.progress import Progress
 from ovid_grader.sandbox.isolation import Isolation
@@ -46,6 +48,9 @@ UPLOADS_MAX, FILES_MAX, FILE_BYTES_MAX, LINES_MAX = 8, 2000, 1 << 20, 6
 DEFINITION = re.compile(
     r"""\b(?:fn|func|def|void) +(\w+)|\b(?:test|it)\( *["'`][^\n]{0,200}?\b(\w+)\W{0,9}?["'`] *,"""
 )
+CARGO_TARGET = re.compile(r"(?:^|/)tests/([\w-]+)(?:/main)?\.rs$")
+# As pytest and unittest name it.
+SKIPPED_MODULE = re.compile(r"\.py$|\.ModuleSkipped\.")
 JAVASCRIPT = (".js", ".cjs", ".mjs", ".jsx", ".ts", ".tsx")
 REMEDY = 'Check them with --list. To be sure, add solution/ to the lab, or list "tests" in lab.json'
 
@@ -110,20 +115,30 @@ class _Search:
                 return self._joined(listing, [each for each in doubtful if each.origin != UPLOADS])
             (certain if _is_certain(listing) else doubtful).append(listing)
         best = max(certain or doubtful, key=lambda it: (len(it.names("passed")), len(it.tests)))
-        if not best.tests or not (certain or best.names("passed") or len(best.tests) > 1):
+        if not certain and (self._names_in_source() or not (best.names("passed") or len(best.tests) > 1)):
             return None
         return self._joined(best, certain + doubtful)
 
-    @staticmethod
-    def _joined(best: Listing, others: list[Listing]) -> Listing:
+    def _joined(self, best: Listing, others: list[Listing]) -> Listing:
         """Adds the tests of the runs that have got far enough to agree on one."""
         tests = {test.name: test for test in best.tests}
         for other in others:
             if not other.names().isdisjoint(best.names()):
-                tests |= {test.name: test for test in other.tests if test.name not in tests}
-        is_named = all(test.is_selectable or test.outcome == "skipped" for test in tests.values())
+                # A failure may have a reason after its name.
+                known = tuple(f"{name}{sign}" for name in tests.keys() - other.names() for sign in ":, ")
+                new = (it for it in other.tests if it.outcome != "failed" or not it.name.startswith(known))
+                tests |= {test.name: test for test in new if test.name not in tests}
         warning = f"warning: an upload can affect which tests a run reports. {REMEDY}"
-        return Listing([*tests.values()], best.is_complete, best.origin, [warning] * (not is_named))
+        warnings = [warning] * (tests.keys() != self._names_in_source())
+        needs_whole = not best.is_complete and not best.names("failed")
+        return Listing([*tests.values()], best.is_complete, best.origin, warnings, needs_whole)
+
+    def _names_in_source(self) -> set[str]:
+        files = self.lab.files | self.lab.hidden_files
+        with contextlib.suppress(ValueError):
+            system = self.lab.outline(FILE, files)
+            return suite_names.find(system, files).keys() - system.cases.keys()
+        return set()
 
     def _trusted_code(self) -> Iterator[tuple[str, str]]:
         lab = self.lab
@@ -184,7 +199,11 @@ class _Search:
             listing = self._run(tester, origin, False)
             if self.lab.hidden_files:
                 listing = listing.with_hidden(self._run(tester, origin, True))
-        return Listing(self._of_lab(listing, origin, folder), listing.is_complete, origin)
+        # The solution may skip a whole module. For other code, that may hide the tests that it would fail.
+        lacks_module = origin != SOLUTION and any(map(SKIPPED_MODULE.search, listing.names("skipped")))
+        return Listing(
+            self._of_lab(listing, origin, folder), listing.is_complete and not lacks_module, origin
+        )
 
     def _run(self, tester: SystemTester, origin: str, has_hidden_files: bool) -> Listing:
         # Linux runs the suite without its servers, which a stand-in lacks.
@@ -198,7 +217,8 @@ class _Search:
             if isinstance(done, BuildFailed):
                 self.troubles[origin] = done.finding.text
                 return Listing([], False)
-            findings = (done.report.get("shown") or {}).get("findings", [])
+            gaps = done.report.get("gaps", [])
+            findings = [it for it in (done.report.get("shown") or {}).get("findings", []) if it not in gaps]
             if said := done.report.get("error") or done.report.get("failure") or "\n".join(findings):
                 self.troubles.setdefault(origin, said)
             listing = Listing.of_seed(done.report["seeds"][0] if done.report.get("seeds") else done.report)
@@ -211,10 +231,13 @@ class _Search:
             return run(None, ["--only-list"])
         files = self.lab.files | self.lab.hidden_files
         if listing.names("") and any("skip" in file.text.lower() for file in files.values()):
-            # Only a run shows the tests that skip themselves.
-            skipped = run(1, []).names("skipped")
+            # Only a run shows the tests that are skipped on a condition, alone or with their module.
+            ran = run(1, [])
+            others = {without_parameters(name) for name in ran.names() - ran.names("skipped")}
+            skipped = {without_parameters(name) for name in ran.names("skipped")} - others
             listing.tests = [
-                replace(it, outcome="skipped") if it.name in skipped else it for it in listing.tests
+                replace(it, outcome="skipped") if {it.name, it.name.partition("::")[0]} & skipped else it
+                for it in listing.tests
             ]
         return listing
 
@@ -222,7 +245,7 @@ class _Search:
         """Leaves out the code's own tests, and the files that a runner reports as tests if they end early."""
         files = self.lab.files | self.lab.hidden_files
         ours = set(re.findall(r"\w+", "\n".join([*files, *(file.text for file in files.values())])))
-        tests = listing.tests
+        tests = _of_cargo_targets(listing.tests, files)
         if any(_last_word(test) not in ours for test in tests):
             theirs = _defined(Path(folder)) - ours
             tests = [test for test in tests if _last_word(test) not in theirs]
@@ -231,7 +254,7 @@ class _Search:
         if not _is_certain(listing):
             tests = [test for test in tests if not test.name.endswith(JAVASCRIPT)]
         if listing.names(""):
-            return tests
+            return [test for test in tests if not SKIPPED_MODULE.search(test.name)]
         # The tests have run, and may have skipped themselves only because this code lacks a feature.
         return [replace(test, outcome="failed") if test.outcome == "skipped" else test for test in tests]
 
@@ -271,6 +294,17 @@ def _is_certain(listing: Listing) -> bool:
         and bool(listing.names() - listing.names("skipped"))
         and not listing.names("failed")
     )
+
+
+def _of_cargo_targets(tests: list[Test], files: Files) -> list[Test]:
+    """If the lab has targets of its own, another target counts only with tests in the lab's source files."""
+    targets = {found[1] for found in map(CARGO_TARGET.search, files) if found and "src/" not in found.string}
+    prefixes = tuple(f"{target.replace('-', '_')}::" for target in targets)
+    if not any(test.name.startswith(prefixes) for test in tests):
+        return tests
+    inside = "\n".join(file.text for name, file in files.items() if name.endswith(".rs") and "src/" in name)
+    ours = set(re.findall(r"\w+", inside))
+    return [test for test in tests if test.name.startswith(prefixes) or _last_word(test) in ours]
 
 
 def _last_word(test: Test) -> str:

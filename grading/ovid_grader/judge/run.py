@@ -258,8 +258,10 @@ class Runner:
             checks.planned.append(Check.RELAY)
         if case.seed is not None or (Check.VIRTUAL_TIME in lacking and not case.wants_real_time):
             checks.planned.append(Check.VIRTUAL_TIME)
-        if attempt.virtual is not None:
+        # A suite that does not compile has no run, but has not fallen back to real time either.
+        if attempt.virtual is not None or (case.seed is not None and not attempt.fallback):
             checks.finished.append(Check.VIRTUAL_TIME)
+        if attempt.virtual is not None:
             checks.hash = attempt.virtual.fingerprint
         return checks
 

@@ -17,12 +17,13 @@ from pathlib import Path
 from ovid_grader.intake import toolchains
 from ovid_grader.judge import system_verdict
 from ovid_grader.judge.findings import REPEAT, for_operator, notes
-from ovid_grader.judge.second_opinion import WAITING_SECONDS, SecondOpinion
+from ovid_grader.judge.second_opinion import SEEDS, WAITING_SECONDS, SecondOpinion
 from ovid_grader.judge.submission import SERVERS, BuildFailed, Submission
 from ovid_grader.judge.system_tree import Trees
 from ovid_grader.judge.system_verdict import Run
 from ovid_grader.judge.tester import NO_VISIT, Attempt, Settings, Tester, Visit
 from ovid_grader.judge.traces import MASTER_TRACE
+from ovid_grader.lab import suite_names
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.system_lab import SystemCase, SystemLab
 from ovid_grader.sandbox.order import Limits
@@ -64,11 +65,28 @@ class SystemTester(Tester):
         return isinstance(case, SystemCase) and (case.seeds > 1 or case.crash_points > 0)
 
     def reconsider(self, case: Case, attempt: Attempt) -> Attempt:
-        """Asks Linux about a test that is only a suite."""
+        """Asks Linux about a test that is only a suite, and then tries it after the tests before it."""
         assert isinstance(case, SystemCase)
-        if case.seed is None or self._lab.needs_virtual_time(case):
+        if self._lab.needs_virtual_time(case):
             return attempt
-        return self._opinion.ask(case, attempt)
+        counting = attempt if case.seed is None else self._opinion.ask(case, attempt)
+        is_failure = not (counting.correct or counting.undecided or counting.interrupted)
+        may_need_others = is_failure and (case.seed is None or counting.may_differ_on_linux)
+        return self._after_others(case, counting) if may_need_others else counting
+
+    def _after_others(self, case: SystemCase, alone: Attempt) -> Attempt:
+        """The course runs its suite as a whole. In Python, tests often rely on that, and it costs little."""
+        names = filter(suite_names.is_test_file, self._lab.files | self._lab.hidden_files)
+        is_of_suite = case.test is not None and case.test not in self._lab.outline_of(case).cases
+        if case.is_together or not is_of_suite or not any(name.endswith(".py") for name in names):
+            return alone
+        whole = self._attempt(replace(case, is_together=True), logs_calls=False)
+        is_better = whole.correct or whole.credit > alone.credit
+        if not is_better or (case.seed is not None and not self._never_passes(case, SEEDS)):
+            whole.drop_traces()
+            return alone
+        whole.findings += notes("this test relies on the ones before it, so it ran with the whole suite")
+        return whole
 
     def run_suite(self, case: SystemCase, flags: list[str]) -> Run | BuildFailed:
         """One call of `ovid test`, which is on Linux if the case has no seed. Its files go with the submission."""

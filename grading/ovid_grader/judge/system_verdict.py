@@ -162,6 +162,10 @@ def _of_report(attempt: Attempt, case: SystemCase, run: Run) -> Attempt:
 def _own(case: SystemCase, seed: dict[str, Any]) -> list[dict[str, Any]]:
     """The results of a test. pytest reports one for each set of parameters."""
     tests: list[dict[str, Any]] = seed.get("tests", [])
+    exact = [test for test in tests if test["name"] == case.test]
+    # In a shared run, `name[2]` may be another test with the same description.
+    if exact and case.is_together:
+        return exact
     return [it for it in tests if case.test in (None, it["name"], without_parameters(it["name"]))]
 
 

@@ -31,13 +31,20 @@ class Listing:
     is_complete: bool  # whether the suite can have no others
     origin: str = ""  # the code that it ran against
     warnings: list[str] = field(default_factory=list)
+    # Whether tests may be missing without any failure to show it. The whole suite is then a test too.
+    needs_whole: bool = False
 
     @staticmethod
     def of_seed(seed: dict[str, Any]) -> Listing:
         """`seed` is that of a JSON report."""
         tests: dict[str, Test] = {}
+        # Tests that run together each keep their own name.
+        is_named = any(each.get("grading", {}).get("is_listed") for each in seed.get("tests", []))
         for each in seed.get("tests", []):
-            grading, name = each.get("grading", {}), without_parameters(each["name"])
+            grading, name = (
+                each.get("grading", {}),
+                without_parameters(each["name"]) if is_named else each["name"],
+            )
             is_listed = bool(grading.get("is_listed"))
             test = Test(
                 name,

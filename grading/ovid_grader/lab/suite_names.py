@@ -49,7 +49,7 @@ def _of_suite(commands: str, files: Files) -> dict[str, str]:
     sources = [name for name in sources if name.endswith(".go")]
     if len(packages := sorted({posixpath.dirname(name) or "." for name in sources})) > 1:
         raise ValueError(
-            f'several packages have tests ({", ".join(packages)}); narrow "files", or list "tests"'
+            f'several packages have tests ({", ".join(packages)}); add solution/, narrow "files", or list "tests"'
         )
     return dict(test for name in sources for test in _of_go(files[name].text))
 

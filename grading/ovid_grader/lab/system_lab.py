@@ -6,6 +6,7 @@ docs/lab/suites.md describes the folder and its optional `lab.json`.
 from __future__ import annotations
 
 import contextlib
+import fnmatch
 import glob
 import hashlib
 import json
@@ -43,6 +44,8 @@ KEYS = {
     "bases",
     "points",
     "visibility",
+    "together",
+    "weights",
 }
 KEYS_OF_TEST = {"system", "test", "seeds", "crash points", "together"}
 # A test's name becomes that of a folder.
@@ -53,6 +56,16 @@ COMMANDS = ("setup", "run", "check", "check-once", "folder")
 SUITE_FILE = re.compile(r"build|.*\.toml|conftest\.py|pytest\.ini|go\.(mod|sum)")
 SOURCE = re.compile(r".*\.(py|go|sh|js|ts|rb|java|rs|c|h|cc|cpp|hpp|ini|cfg)|Makefile")
 PYTHON_TESTS = ("test_*.py", "*_test.py", "test.py", "tests.py")
+# If a lab has a test file of one of these kinds, its runner would load the upload's too.
+OTHER_TESTS = (
+    tuple(
+        f"*{kind}.{ending}"
+        for kind in (".test", ".spec", "-test", "_test")
+        for ending in ("js", "[cm]js", "ts")
+    ),
+    ("*_spec.rb", "*_test.rb"),
+    ("*Test.java", "*Tests.java"),
+)
 
 
 @dataclass
@@ -155,7 +168,10 @@ class SystemLab(GradedLab):
         """A runner would load these into the lab's suite."""
         tests = filter(suite_names.is_test_file, self.files | self.hidden_files)
         python = PYTHON_TESTS if any(name.endswith(".py") for name in tests) else ()
-        return ("*_test.go", "conftest.py", *python) if self.is_shared else ()
+        names = [os.path.basename(name) for name in self.files | self.hidden_files]
+        used = [kind for kind in OTHER_TESTS if any(fnmatch.filter(names, pattern) for pattern in kind)]
+        others = [pattern for kind in used for pattern in kind]
+        return ("*_test.go", "conftest.py", *python, *others) if self.is_shared else ()
 
     def has_servers(self, case: SystemCase) -> bool:
         """Whether the system file of a test starts servers."""
@@ -176,6 +192,10 @@ class SystemLab(GradedLab):
         """What a system file says, in the version that `files` has."""
         folder = HIDDEN if files[name] != self.files.get(name) else ""
         return system_outline.read(os.path.join(self.home(), folder, name), files[name].text)
+
+    def has_decorators(self) -> bool:
+        """Whether the suite may give its tests weights and a visibility."""
+        return any(b"gradescope_utils" in file.data for file in (self.files | self.hidden_files).values())
 
     def systems(self) -> set[str]:
         """The system files of all tests."""
@@ -201,6 +221,8 @@ class SystemLab(GradedLab):
             "shared": self.is_shared,
             **({"images": self.images.contexts} if self.images.contexts else {}),
             **({"bases": self.images.bases} if "bases" in self.settings else {}),
+            # The tables below have them. Only the grader in an autograder would look for them again.
+            **({"weights": False} if has_hidden_tests and self.has_decorators() else {}),
             "tests": {case.name: case.entry() for case in cases},
             **json.loads(points_file([*cases]) or "{}"),
         }
@@ -238,11 +260,10 @@ def _read(home: Path, lister: Lister) -> SystemLab:
     if both := [name for name in lab.required() if name in lab.files]:
         raise ValueError(f'{both[0]} is the student\'s work, but the lab would replace it; narrow "files"')
     lab.hidden_files = lab_files.read(home / HIDDEN, ["*"]) if any(home.glob(f"{HIDDEN}/*")) else {}
-    lab.is_shared = settings.get("shared", not lab.outline(FILE, lab.files).has_servers())
-    if not isinstance(lab.is_shared, bool):
-        raise ValueError("shared: must be true or false")
+    lab.is_shared = _flag(settings, "shared", not lab.outline(FILE, lab.files).has_servers())
     has_suite = any(lab.outline(name, files).has_suite() for name, files in lab.system_versions())
-    _set_tests(lab, lister(lab) if has_suite and settings.get("tests") is None else None)
+    wants_weights = _flag(settings, "weights", True) and lab.has_decorators()
+    _set_tests(lab, lister(lab) if has_suite and (settings.get("tests") is None or wants_weights) else None)
     for case in lab.listed:
         case.has_hidden_files = case.is_hidden and bool(lab.hidden_files)
         if case.system not in lab.files and not (case.is_hidden and case.system in lab.hidden_files):
@@ -253,7 +274,9 @@ def _read(home: Path, lister: Lister) -> SystemLab:
     if not lab.required():
         recipes = [os.path.normpath(f"{path}/Dockerfile") for path in lab.images.contexts.values()]
         lab.sources = [name for name in dict.fromkeys(recipes + lab.images.compose) if name not in lab.files]
-    outlines = [(case.name, case.test, lab.outline_of(case)) for case in lab.listed]
+    # Beside the tests of a run, the whole suite only guards against missing ones.
+    checked = [case for case in lab.listed if case.test is not None or lab.listing is None]
+    outlines = [(case.name, case.test, lab.outline_of(case)) for case in checked]
     lab.notes += evidence.warnings(lab.is_shared, lab.files | lab.hidden_files, outlines)
     if lab.hidden_files and not any(case.is_hidden for case in lab.listed):
         raise ValueError(
@@ -269,8 +292,11 @@ def _set_tests(lab: SystemLab, listing: Listing | None) -> None:
         return
     with contextlib.suppress(ValueError, UsageError):
         lab.former = [*_with_points(lab, _cases(lab))]
+    if lab.settings.get("tests") is not None:
+        lab.listing, lab.listed = listing, _with_points(lab, _with_weights(lab, _cases(lab), listing))
+        return
     try:
-        cases = _with_points(lab, _listed_cases(lab, listing))
+        cases = _with_points(lab, _with_weights(lab, _listed_cases(lab, listing), listing))
     except UsageError as error:
         if not lab.former:
             raise
@@ -303,17 +329,26 @@ def _listed_cases(lab: SystemLab, listing: Listing) -> list[SystemCase]:
     for test in listing.tests:
         # Servers can fail between two tests, so each test has its own.
         is_together = not test.is_selectable and test.outcome != "skipped" and not public.has_servers()
+        is_together |= _flag(lab.settings, "together", False)
         case = _case(_as_name(test.name), {"test": test.name, "together": is_together}, seeds)
-        case.points = case.points if test.weight is None else max(0.0, test.weight)
-        if test.visibility in VISIBILITIES and test.visibility != case.visibility:
-            case.visibility = test.visibility
-        elif test.needs_hidden_files:
-            case.visibility = "hidden"
+        case.visibility = "hidden" if test.needs_hidden_files else "visible"
         cases[case.name] = case
+    if listing.needs_whole:
+        cases[WHOLE] = _case(WHOLE, {}, seeds)
     for name in {**public.cases, **lab.outline(FILE, lab.files | lab.hidden_files).cases}:
         cases[name] = _case(name, name, seeds)
         cases[name].visibility = "visible" if name in public.cases else "hidden"
     return [*cases.values()]
+
+
+def _with_weights(lab: SystemLab, cases: list[SystemCase], listing: Listing) -> list[SystemCase]:
+    tests = {test.name: test for test in listing.tests if _flag(lab.settings, "weights", True)}
+    for case in cases:
+        if case.system == FILE and (test := tests.get(case.test or "")):
+            case.points = case.points if test.weight is None else max(0.0, test.weight)
+            if test.visibility in VISIBILITIES and test.visibility != "visible":
+                case.visibility = test.visibility
+    return cases
 
 
 def _as_name(test: str) -> str:
@@ -366,6 +401,7 @@ def _cases(lab: SystemLab) -> list[SystemCase]:
     cases = [_case(name, entry, seeds) for name, entry in tables.entries(entries, None, "tests").items()]
     definitions = {system: _definitions(lab, system) for system in {case.system for case in cases}}
     for case in cases:
+        case.is_together |= _flag(lab.settings, "together", False) and case.test is not None
         if case.system not in lab.files or _is_only_hidden(lab, case.test, *definitions[case.system]):
             case.visibility = "hidden"
     return cases
@@ -410,10 +446,15 @@ def _case(name: str, entry: object, seeds: int) -> SystemCase:
     case.seeds, case.crash_points = _count(values, "seeds", seeds, 1), _count(values, "crash points", 0, 0)
     # The records of a class know a test by this command, so it always names the test.
     case.script = shlex.join(["ovid", "test", case.system, *case.arguments()])
-    case.is_together = values.get("together", False)
-    if not isinstance(case.is_together, bool) or (case.is_together and case.test is None):
-        raise ValueError(f'{name}: "together" must be true or false, and needs "test"')
+    case.is_together = _flag(values, "together", False) and case.test is not None
     return case
+
+
+def _flag(values: dict[str, Any], key: str, default: bool) -> bool:
+    value = values.get(key, default)
+    if not isinstance(value, bool):
+        raise ValueError(f"{key}: must be true or false")
+    return value
 
 
 def _count(values: dict[str, Any], key: str, default: int, least: int) -> int:

@@ -101,17 +101,22 @@ pub(super) fn parts(
         program.iter().find(|word| word.text == "test").context("cannot find the word `test`")?;
     let mut script = command.text.clone();
     script.insert_str(subcommand.span.end, &recording_flags(runner, program, &recorder)?);
-    run(command, &script, base)?;
+    let built = run(command, &script, base);
 
     let read = |entry: std::io::Result<fs::DirEntry>| Start::read(&entry?.path(), runner, base);
     let mut starts = fs::read_dir(&records)?.map(read).collect::<anyhow::Result<Vec<_>>>()?;
     // Go records its packages in parallel, and Cargo may have a library and a program of one name.
     starts.sort_by_key(|start| (start.folder.clone(), start.name.clone(), start.binary.clone()));
-    let has_several = starts.iter().any(|start| start.name != starts[0].name);
+    let is_named = |start: &Start| suite.chosen.iter().any(|it| it.starts_with(&format!("{}.", start.name)));
+    let has_several = starts.iter().any(|it| it.name != starts[0].name || built.is_err() && is_named(it));
     let wrappers = &command.text[words[0].span.start..program[0].span.start];
     let compiled = Compiled { suite, command, runner, wrappers, has_several, base };
     let parts = starts.iter().map(|start| compiled.part(start)).collect::<anyhow::Result<Vec<_>>>()?;
-    Ok(Some(parts.into_iter().flatten().collect()))
+    let parts: Vec<_> = parts.into_iter().flatten().collect();
+    // Go runs the packages that compile, so their tests keep their points.
+    let may_go_on = suite.is_graded && runner == Runner::Go && !suite.chosen.is_empty() && !parts.is_empty();
+    built.or_else(|error| if may_go_on { Ok(()) } else { Err(error) })?;
+    Ok(Some(parts))
 }
 
 fn recording_flags(runner: Runner, words: &[Word], recorder: &Path) -> anyhow::Result<String> {

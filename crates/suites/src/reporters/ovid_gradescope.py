@@ -11,7 +11,6 @@ from math import isfinite
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from types import FrameType
     from typing import Any
 
@@ -21,11 +20,11 @@ PACKAGE = "gradescope_utils.autograder_utils"
 class Suite:
     """Create it inside the call that runs the tests, before any of them is left out."""
 
-    def __init__(self, suite: Any) -> None:
+    def __init__(self, tests: list[Any]) -> None:
         # Where some tests have a weight, Gradescope gives the others no points.
-        self.has_weights = any(_number(test, "__weight__") is not None for test in _tests(suite))
+        self.has_weights = any(_number(test, "__weight__") is not None for test in tests)
         self.visibility = _visibility_of_runner()
-        if files := sys.modules.get(f"{PACKAGE}.files"):
+        if (files := sys.modules.get(f"{PACKAGE}.files")) and hasattr(files, "__file__"):
             # Its default is Gradescope's folder for the upload, which here is among the lab's files.
             files.check_submitted_files.__defaults__ = (os.getcwd(),)
 
@@ -44,13 +43,6 @@ class Suite:
         return str(_mark(getattr(test, "test_case", test), "__hide_errors__") or "")
 
 
-def _tests(test: Any) -> Iterator[Any]:
-    if not hasattr(test, "_tests"):
-        yield test
-    for child in getattr(test, "_tests", []):
-        yield from _tests(child)
-
-
 def _mark(test: Any, name: str) -> Any:
     return getattr(getattr(test, getattr(test, "_testMethodName", ""), None), name, None)
 
@@ -64,7 +56,7 @@ def _visibility_of_runner() -> Any:
     """The default for all tests, which only the runner knows."""
     frame: FrameType | None = sys._getframe() if f"{PACKAGE}.json_test_runner" in sys.modules else None
     while frame is not None:
-        if frame.f_globals.get("__name__") == f"{PACKAGE}.json_test_runner":
-            return getattr(frame.f_locals.get("self"), "json_data", {}).get("visibility")
+        if frame.f_code.co_name == "run" and hasattr(runner := frame.f_locals.get("self"), "json_data"):
+            return runner.json_data.get("visibility")  # type: ignore[union-attr]
         frame = frame.f_back
     return None

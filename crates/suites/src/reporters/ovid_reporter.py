@@ -66,9 +66,8 @@ class Run:
         self.emit("result", name=name, outcome=outcome, message=message[-10_000:], grading=grading)
 
     def name_test(self, name: str, is_skipped: bool, **grading: object) -> None:
-        """If a stand-in has decided a condition, the test may not be skipped for a real upload."""
-        is_listed = not is_skipped or sys.modules["ovid_stand_ins"].StandIn.has_decided
-        self.result(name, "skipped", "", is_listed=is_listed, **grading)
+        """A condition may depend on the code under test, so only a skip without one counts here."""
+        self.result(name, "skipped", "", is_listed=not is_skipped, **grading)
 
     def end(self, planned: int) -> None:
         if 0 < len(self.reported) < planned and not self.has_failure:
@@ -84,10 +83,12 @@ class Run:
 class UnittestRun(Run):
     def __init__(self, suite: Any) -> None:
         super().__init__()
-        self.gradescope = sys.modules["ovid_gradescope"].Suite(suite)
+        self.gradescope = sys.modules["ovid_gradescope"].Suite(leaves(suite))
         self.planned: dict[str, None] = {}
         # The results of the subtests of each running test, and why one was skipped.
         self.subtests: dict[str, dict[str, str]] = {}
+        found = {name_of(test) for test in leaves(suite)}
+        self.has_all_chosen = bool(self.chosen) and self.chosen <= found
         self.select(suite)
 
     def select(self, test: Any) -> bool:
@@ -95,6 +96,9 @@ class UnittestRun(Run):
         if hasattr(test, "_tests"):
             test._tests = [child for child in test._tests if self.select(child)]
         elif type(test).__name__ == "_FailedTest":
+            # unittest runs the tests of the other modules all the same.
+            if self.has_all_chosen:
+                return False
             self.emit("error", message=f"{test._testMethodName} cannot be loaded.")
         elif hasattr(test, "id"):
             if ONLY_LISTS:
@@ -161,11 +165,11 @@ class PytestRun(Run):
         """This comes after the options and plugins that deselect tests."""
         if not ONLY_LISTS:
             return None
-        skipping = sys.modules["_pytest.skipping"]
         for item in session.items:
-            is_marked = skipping.evaluate_skip_marks(item) or skipping.evaluate_xfail_marks(item)
+            fails = (not mark.args and "condition" not in mark.kwargs for mark in item.iter_markers("xfail"))
+            is_marked = any(item.iter_markers("skip")) or any(fails)
             owners = (getattr(item, "cls", None), getattr(item, "function", None))
-            self.name_test(item.nodeid, bool(is_marked) or any(map(is_skipped, owners)))
+            self.name_test(item.nodeid, is_marked or any(map(is_skipped, owners)))
         return True
 
     def pytest_collectreport(self, report: Any) -> None:
@@ -206,6 +210,11 @@ def attach(module: str, watcher: Any) -> None:
         config: Any = sys.modules["_pytest.config"]
         config.default_plugins += (__name__,)
         return
+    if ONLY_LISTS:
+        # Otherwise their skips would look like those without a condition.
+        vars(sys.modules["unittest"]).update(
+            dict.fromkeys(("skipIf", "skipUnless"), lambda *_, **__: lambda it: it)
+        )
     suite_class = sys.modules["unittest.suite"].TestSuite
     run_suite = suite_class.run
 
@@ -256,6 +265,13 @@ def name_of(test: Any) -> str:
     # A test may keep data of its own in `self.id`.
     name: str = type(test).id(test)
     return name.replace("__main__", os.path.splitext(script)[0], 1)
+
+
+def leaves(test: Any) -> list[Any]:
+    """The tests in a suite of unittest."""
+    if hasattr(test, "_tests"):
+        return [leaf for child in test._tests for leaf in leaves(child)]
+    return [test] if hasattr(test, "id") else []
 
 
 def is_skipped(test: Any) -> bool:

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from types import FrameType, FunctionType, ModuleType
 
 FOLDER = os.path.join(os.getcwd(), "")
-# With a stand-in for these, tests would lose their weights or their marks.
-NEEDED = ("gradescope_utils", "pytest")
+# These modules import in the name of their caller.
+IMPORTERS = ("importlib", "_frozen", "_pytest.outcomes")
 
 
 class StandIn:
     """Any value of a missing module. It has no items, since tests that are made from them would be invented."""
-
-    has_decided = False  # whether one was taken for true or false
 
     def __getattr__(self, name: str) -> StandIn:
         # A runner looks for marks and fixtures by names with an underscore.
@@ -30,9 +29,26 @@ class StandIn:
     def __mro_entries__(self, _bases: object) -> tuple[type, ...]:
         return ()
 
-    def __bool__(self) -> bool:
-        StandIn.has_decided = True
-        return True
+
+class JSONTestRunner:
+    """For a machine without `gradescope-utils`, such as the one that makes a handout."""
+
+    def __init__(self, *_arguments: object, visibility: str | None = None, **_options: object) -> None:
+        self.json_data = {"visibility": visibility}
+
+    def run(self, suite: Callable[[object], object]) -> object:
+        return suite(sys.modules["unittest"].TestResult())
+
+
+def _decorator(mark: str) -> Callable[[object], Callable[[object], object]]:
+    def of_value(value: object) -> Callable[[object], object]:
+        def apply(test: object) -> object:
+            setattr(test, mark, value)
+            return test
+
+        return apply
+
+    return of_value
 
 
 class Finder:
@@ -41,10 +57,11 @@ class Finder:
     @staticmethod
     def find_spec(name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
         frame: FrameType | None = sys._getframe(1)
-        while frame is not None and frame.f_globals.get("__name__", "").startswith(("importlib", "_frozen")):
+        while frame is not None and frame.f_globals.get("__name__", "").startswith(IMPORTERS):
             frame = frame.f_back
         importer = frame.f_globals.get("__file__") if frame else None
-        if not importer or not os.path.abspath(importer).startswith(FOLDER) or name.startswith(NEEDED):
+        # With a stand-in for pytest, the tests would lose their marks.
+        if not importer or not os.path.abspath(importer).startswith(FOLDER) or name == "pytest":
             return None
         return ModuleSpec(name, Finder, is_package=True)  # type: ignore[arg-type]
 
@@ -55,6 +72,10 @@ class Finder:
     @staticmethod
     def exec_module(module: ModuleType) -> None:
         vars(module)["__getattr__"] = StandIn().__getattr__
+        if module.__name__.startswith("gradescope_utils"):
+            weight, others = _decorator("__weight__"), ("number", "tags", "leaderboard", "hide_errors")
+            names = {"weight": weight, "partial_credit": weight, "visibility": _decorator("__visibility__")}
+            vars(module).update(names, JSONTestRunner=JSONTestRunner, __all__=[*names, *others])
 
 
 sys.meta_path.append(Finder)

@@ -137,3 +137,20 @@ fn many_failures_are_read_quickly() {
     let reading = libtest::read(&output, "", true);
     assert!(reading.tests.len() == COUNT && reading.tests[COUNT - 1].message == "why");
 }
+
+#[test]
+fn a_script_names_a_test_alike_in_a_pass_and_in_a_failure() {
+    let output = "--- wc test: PASS\n[PASS] Part 1: small (0.2s)\nFAIL: double (two)\nFAIL: large (expected 50)\n\
+                  slow ... FAILED: no answer\n*** PASSED ALL TESTS\nPASSED: 3\n# FAIL:  0\nPASSED: 2 of 5\n";
+    let tests = crate::verdicts::read(output, None).tests;
+    let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.outcome == Outcome::Passed)).collect();
+    let passed = [("wc test", true), ("Part 1: small", true)];
+    assert_eq!(found, [&passed[..], &[("double (two)", false), ("large", false), ("slow", false)]].concat());
+}
+
+#[test]
+fn a_number_sign_in_tap_may_belong_to_the_name() {
+    let tests = crate::tap::read("1..2\nok 1 - case #1\nok 2 - case #2 # SKIP later\n").tests;
+    let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.outcome == Outcome::Passed)).collect();
+    assert_eq!(found, [("case #1", true), ("case #2", false)]);
+}

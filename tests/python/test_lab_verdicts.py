@@ -12,6 +12,7 @@ from grading_support import CHECKOUT
 from suite_lab_support import CLOCK, CLOCK_TESTS, WithSuiteLab, needs
 from test_system_labs import ENVIRONMENT, write
 
+from ovid_grader.lab import lab_files
 from ovid_grader.sandbox import overtime
 from ovid_grader.sandbox.order import Limits
 
@@ -101,6 +102,11 @@ class Surroundings(WithSuiteLab):
         write(self.lab, {"build": "\ufeff#!/bin/sh\r\n[ -e work.py ] &&\u00a0exit 0\r\n"})
         self.expect_virtual({"work.py": "print('all done')"}, ["correct"])
 
+    def test_other_files_keep_their_line_endings(self):
+        files = {"a.rs": "#![deny(unsafe_code)]\r\n", "vendor/run": "#!/bin/sh\r\n"}
+        read = lab_files.read(write(self.lab, files), ["*"])
+        self.assertEqual({name: file.text for name, file in read.items()}, files)
+
     @needs("java")
     def test_a_jvm_does_not_mention_our_options(self):
         self.make(
@@ -154,6 +160,9 @@ class SecondOpinion(WithSuiteLab):
         for seed in range(1, 20):
             self.expect_virtual(upload, ["wrong"], f"--seed={seed}")
             if "the failure depends on the schedule" in self.said:
+                scores = self.grade_class({"ada/work.py": upload["work.py"]}, f"--seed={seed}")
+                self.assertEqual(scores, {"ada": "0"})
+                self.assertIn("the race may be in the upload or in the test", self.said)
                 return
         self.fail("no range of seeds began with a failure")
 

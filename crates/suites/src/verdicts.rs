@@ -4,36 +4,65 @@
 //! decorations. A script has no plan and no end mark, so after a failure it may have left out its later
 //! tests.
 
+use std::ops::Range;
 use std::sync::LazyLock;
 
-use regex_lite::Regex;
+use regex_lite::{Captures, Regex};
 
 use crate::reading::{Outcome, Reading};
 
-/// `pattern` has the groups `name` and `passed`. A line in which the second takes no part is a failure.
+/// `pattern` has the groups `name` and `passed`, and may span lines. A match in which the second takes no
+/// part is a failure.
 pub(crate) fn read(output: &str, pattern: Option<&Regex>) -> Reading {
-    let patterns = pattern.map_or(&USUAL[..], std::slice::from_ref);
+    let text: String =
+        COLOUR.replace_all(output, "").lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
+    let mut verdicts: Vec<_> = match pattern {
+        Some(pattern) => pattern.captures_iter(&text).filter_map(|found| Verdict::of(&found, 0)).collect(),
+        None => usual(&text),
+    };
+    verdicts.retain(|verdict| !verdict.name.is_empty());
     let mut reading = Reading::default();
-    // What a test has printed comes before its verdict.
-    let mut details = String::new();
-    for line in output.lines() {
-        let line = COLOUR.replace_all(line, "");
-        details.extend([&line, "\n"]);
-        let Some(found) = patterns.iter().find_map(|it| it.captures(line.trim_end())) else { continue };
-        let Some(name) = found.name("name").map(|it| it.as_str().trim()).filter(|it| !it.is_empty()) else {
-            continue;
+    for (place, Verdict { name, outcome, span }) in verdicts.iter().enumerate() {
+        // What a test prints comes before its verdict, or else between its name and the next test.
+        let details = if text[span.clone()].contains('\n') {
+            span.start..verdicts.get(place + 1).map_or(text.len(), |next| next.span.start)
+        } else {
+            place.checked_sub(1).map_or(0, |earlier| verdicts[earlier].span.end)..span.end
         };
-        let outcome = if found.name("passed").is_some() { Outcome::Passed } else { Outcome::Failed };
-        let name = match pattern {
-            Some(_) => name.into(),
-            None if TOTAL.is_match(name) => continue,
-            None if outcome == Outcome::Passed => DURATION.replace(name, ""),
-            None => DURATION.replace(REASON.split(name).next().unwrap_or(name), ""),
-        };
-        reading.add(&name, outcome, &std::mem::take(&mut details));
+        reading.add(name, *outcome, &text[details]);
     }
     reading.may_lack_tests = reading.has_failure();
     reading
+}
+
+struct Verdict {
+    name: String,
+    outcome: Outcome,
+    span: Range<usize>,
+}
+
+impl Verdict {
+    /// The text that was searched begins at `offset` in the output.
+    fn of(found: &Captures<'_>, offset: usize) -> Option<Self> {
+        let outcome = if found.name("passed").is_some() { Outcome::Passed } else { Outcome::Failed };
+        let (name, whole) = (found.name("name")?.as_str().trim().to_owned(), found.get(0)?);
+        Some(Self { name, outcome, span: offset + whole.start()..offset + whole.end() })
+    }
+}
+
+fn usual(text: &str) -> Vec<Verdict> {
+    let (mut verdicts, mut offset) = (Vec::new(), 0);
+    for line in text.lines() {
+        let found = USUAL.iter().find_map(|pattern| Verdict::of(&pattern.captures(line)?, offset));
+        if let Some(mut verdict) = found.filter(|it| !TOTAL.is_match(&it.name)) {
+            let reason = REASON.find(&verdict.name).filter(|_| verdict.outcome == Outcome::Failed);
+            let end = reason.map_or(verdict.name.len(), |it| it.start());
+            verdict.name = DURATION.replace(&verdict.name[..end], "").into_owned();
+            verdicts.push(verdict);
+        }
+        offset += line.len() + 1;
+    }
+    verdicts
 }
 
 fn regex(text: &str) -> Regex {

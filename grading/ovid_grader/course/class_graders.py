@@ -18,7 +18,7 @@ from typing import Any
 from ovid_grader import GRADER
 from ovid_grader.course.class_records import Outcome, Record, hash_test
 from ovid_grader.judge.checks import Checks
-from ovid_grader.judge.findings import Audience, Blame
+from ovid_grader.judge.findings import PASSED_ON_LINUX, Audience, Blame
 from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.judge.run import CORRECT, NOT_RUN, WRONG
 from ovid_grader.judge.traces import Traces
@@ -111,6 +111,7 @@ class Graders:
             )
             outcome.checks, outcome.conditions = checks, {**self.conditions, **report["conditions"]}
             outcome.credit = test.get("credit", 0.0)
+            outcome.passed_on_linux = any(each["kind"] == PASSED_ON_LINUX for each in test["findings"])
             if test["failed_run"]:
                 outcome.failed_run = replace(
                     self.replay, test=case.name, hash=checks.hash, **test["failed_run"]

@@ -66,6 +66,11 @@ class Grade:
             )
         if incomplete := [each.checks for each in self.outcomes.values() if each.checks and each.gaps]:
             found.append(f"{count_gaps(incomplete)}: {incomplete[0].cause}")
+        if names := [name for name, each in self.outcomes.items() if each.passed_on_linux]:
+            found.append(
+                f"{', '.join(names)} failed in some schedules, but passed once on Linux: "
+                "the race may be in the upload or in the test"
+            )
         if self.changes and NEW_UPLOAD not in (last := self.changes[-1]).differences:
             is_changed = last.old_score not in (None, last.new_score)
             found += [f"a regrade changed the score {changed_scores(last)}"] * is_changed

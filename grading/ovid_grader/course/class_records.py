@@ -5,7 +5,7 @@ where nothing is ever changed. A verdict counts while the hashes of its submissi
 setup only tells a rerun what to grade again. Points are not stored, so changing them needs no regrading.
 
 Format 1, which ovid 0.2.0 and 0.3.0 wrote, lacks the fields that say how a verdict was reached. Only a record
-with partial credit has format 3, which adds that field.
+that needs `credit` or `passed_on_linux` has format 3, which adds these fields.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.report.report_files import write_whole
 
-FORMAT, FORMAT_WITH_CREDIT = 2, 3
+FORMAT, FORMAT_OF_SUITES = 2, 3
 # Among the conditions of an outcome whose lab has learned its tests from a run.
 LISTED = {"the list of tests": "from a run"}
 FOLDER, EARLIER = "records", "earlier"
@@ -74,6 +74,7 @@ class Outcome:
     is_carried: bool = False  # whether its setup differs from that of its record
     code: str = ""  # if it is carried, the `Setup.code` that gave it; format 1 has none
     credit: float = 0.0  # the part of its points that a wrong test earns
+    passed_on_linux: bool = False  # although it is wrong
 
     @staticmethod
     def from_json(values: dict[str, Any]) -> Outcome:
@@ -145,10 +146,10 @@ class Record:
     def to_json(self) -> dict[str, Any]:
         """In the earliest format that can hold it."""
         values = asdict(self)
-        if any(outcome.credit for outcome in self.outcomes.values()):
-            return {"format": FORMAT_WITH_CREDIT, **values}
+        if any(outcome.credit or outcome.passed_on_linux for outcome in self.outcomes.values()):
+            return {"format": FORMAT_OF_SUITES, **values}
         for outcome in values["outcomes"].values():
-            del outcome["credit"]
+            del outcome["credit"], outcome["passed_on_linux"]
         return {"format": FORMAT, **values}
 
     def outcome_of(self, case: Case) -> Outcome | None:
@@ -205,7 +206,7 @@ class Records:
         try:
             with open(path, encoding="utf-8") as file:
                 values = json.load(file)
-            if values.pop("format") not in (1, FORMAT, FORMAT_WITH_CREDIT):
+            if values.pop("format") not in (1, FORMAT, FORMAT_OF_SUITES):
                 raise UsageError(
                     f"{path} was written by a later version of ovid; upgrade, or use another folder"
                 )

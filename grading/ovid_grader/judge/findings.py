@@ -17,6 +17,8 @@ STOPPED = "stopped"  # by --stop-at, or for a debugger
 WRONG_OUTPUT, BROKEN_PROMISE, INVALID, FIGURE = "wrong_output", "broken_promise", "invalid", "figure"
 # A report of a race detector or a sanitizer, and a busy loop that virtual time has slowed down.
 SANITIZER, SLOWED = "sanitizer", "slowed"
+# A failure counts although the test has passed a run on Linux itself.
+PASSED_ON_LINUX = "passed_on_linux"
 # Help with debugging.
 STANDARD_ERROR, NOTE, SHRUNK, SAVED, TRACE, REPEAT = "stderr", "note", "shrunk", "saved", "trace", "repeat"
 STANDARD_OUTPUT, BREAKPOINT = "stdout", "breakpoint"

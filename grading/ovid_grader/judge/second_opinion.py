@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from ovid_grader.judge.findings import notes
+from ovid_grader.judge.findings import PASSED_ON_LINUX, Finding, notes
 from ovid_grader.judge.tester import Attempt
 from ovid_grader.lab.system_lab import SystemCase
 from ovid_grader.sandbox import container
@@ -71,9 +71,8 @@ class SecondOpinion:
             first.findings += notes("it fails on Linux itself too")
             return first
         if not self.never_passes(case, SEEDS):
-            first.findings += notes(
-                "it passed once on Linux itself, but the failure depends on the schedule, and counts"
-            )
+            text = "it passed once on Linux itself, but the failure depends on the schedule, and counts"
+            first.findings.append(Finding(PASSED_ON_LINUX, text))
             return first
         why = (
             f"it fails in each of {SEEDS} seeds of virtual time, even without holds, but not on Linux itself"

@@ -52,7 +52,7 @@ class Trees:
                 copy_tree(other.built, suite, uid, [])
         elif lab.is_shared:
             copy_tree(submission.built, suite, uid, [])
-        if lab.is_shared:
+        if lab.is_shared and any(b"pytest" in file.data for file in files.values()):
             overlay.disable_pytest_settings({*files, *lab.required()}, suite)
         overlay.write(self._off_gradescope(files), suite, uid)
         systems = sorted(lab.systems() & files.keys())

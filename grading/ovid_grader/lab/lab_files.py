@@ -28,7 +28,7 @@ PRIVATE = (
 )
 SKIPPED = (".git", "__pycache__", ".pytest_cache", ".DS_Store", "ovid-runs")
 # Linux cannot start such a script, and the student would be blamed.
-SCRIPT_FROM_WINDOWS = re.compile(rb"\xef\xbb\xbf#!|#![^\n]*\r\n")
+SCRIPT_FROM_WINDOWS = re.compile(rb"\xef\xbb\xbf#! ?/|#! ?/[^\n]*\r\n")
 
 
 class File(NamedTuple):
@@ -62,7 +62,7 @@ def read(home: Path, patterns: Iterable[str]) -> Files:
             paths = [path for match in sorted(home.glob(pattern)) for path in _walk(match, private)]
             if not paths:
                 raise ValueError(f"it matches no file outside of {', '.join(PRIVATE)}")
-            files.update({path.relative_to(home).as_posix(): _read(path) for path in paths})
+            files.update({path.relative_to(home).as_posix(): _read(path, home) for path in paths})
         except (OSError, ValueError) as error:
             raise UsageError(printable(f"{home}: cannot take the files {pattern!r}: {error}")) from error
     return files
@@ -92,11 +92,12 @@ def _walk(path: Path, private: list[Path]) -> Iterator[Path]:
             yield from _walk(child, private)
 
 
-def _read(path: Path) -> File:
+def _read(path: Path, home: Path) -> File:
     data = path.read_bytes()
-    if SCRIPT_FROM_WINDOWS.match(data):
+    # Further down, a file may belong to a dependency with checksums.
+    if path.parent == home and SCRIPT_FROM_WINDOWS.match(data):
         data = data.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n")
-    if path.name == "build" and data.startswith(b"#!"):
+    if path == home / "build" and data.startswith(b"#!"):
         data = data.replace("\u00a0".encode(), b" ")
     # Archives often lose the executable bit.
     return File(data, data.startswith((b"#!", b"\x7fELF")) or bool(path.stat().st_mode & 0o100))

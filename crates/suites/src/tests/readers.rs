@@ -154,3 +154,11 @@ fn a_number_sign_in_tap_may_belong_to_the_name() {
     let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.outcome == Outcome::Passed)).collect();
     assert_eq!(found, [("case #1", true), ("case #2", false)]);
 }
+
+#[test]
+fn a_pattern_for_verdicts_may_span_lines() {
+    let pattern = regex_lite::Regex::new(r"Testing (?<name>\w+)\n(?<passed>Passed)?").unwrap();
+    let tests = crate::verdicts::read("Testing a\r\nPassed\nTesting b\nlost it\n", Some(&pattern)).tests;
+    let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.message.as_str())).collect();
+    assert_eq!(found, [("a", ""), ("b", "Testing b\nlost it")]);
+}

@@ -150,7 +150,7 @@ fn a_script_names_a_test_alike_in_a_pass_and_in_a_failure() {
 
 #[test]
 fn a_number_sign_in_tap_may_belong_to_the_name() {
-    let tests = crate::tap::read("1..2\nok 1 - case #1\nok 2 - case #2 # SKIP later\n").tests;
+    let tests = tap::read("1..2\nok 1 - case #1\nok 2 - case #2 # SKIP later\n").tests;
     let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.outcome == Outcome::Passed)).collect();
     assert_eq!(found, [("case #1", true), ("case #2", false)]);
 }

@@ -62,13 +62,13 @@ def isolate(server: int) -> None:
     subprocess.run(["ovid-control", "partition", f"n{server + 1}", others], check=True)
 
 
-def within(seconds: float, condition: Callable[[], bool]) -> bool:
+def within(seconds: float, condition: Callable[[], bool], pause_seconds: float = 0.2) -> bool:
     """Whether the condition becomes true in time."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
             return False
-        time.sleep(0.2)
+        time.sleep(pause_seconds)
     return True
 
 

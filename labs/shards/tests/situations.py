@@ -23,16 +23,17 @@ ATTEMPTS_MAX = 10
 class Plan:
     factors: Mapping[str, Sequence[str]]
     is_possible: Callable[[Situation], bool] = lambda situation: True
+    related: Sequence[str] = ()  # factors of which every combination occurs
 
     def scripts(self, count: int) -> list[list[Situation]]:
         """Together, they have every possible pair of values from two factors. No seed changes them."""
         rng, chosen, covered = random.Random(0), list[Situation](), set[Pair]()
         # The largest factors need the most situations, and the others fit in beside them.
         names = sorted(self.factors, key=lambda name: -len(self.factors[name]))
-        for one, other in combinations(names, 2):
-            for values in product(self.factors[one], self.factors[other]):
-                wanted = dict(zip((one, other), values))
-                if not pairs_of(wanted) <= covered:
+        for group in filter(None, (self.related, *combinations(names, 2))):
+            for values in product(*(self.factors[name] for name in group)):
+                wanted = dict(zip(group, values))
+                if not any(wanted.items() <= each.items() for each in chosen):
                     drawn = (self._draw(rng) | wanted for _ in range(CANDIDATES))
                     if possible := list(filter(self.is_possible, drawn)):
                         chosen.append(max(possible, key=lambda each: len(pairs_of(each) - covered)))

@@ -12,9 +12,9 @@ import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from clients import Clients
 from cluster import (
     ACCEPTED,
-    MISDIRECTED,
     NO_ANSWER,
     OK,
     PROGRESS_SECONDS,
@@ -22,7 +22,6 @@ from cluster import (
     control,
     empty_servers,
     expect,
-    get,
     isolate,
     move,
     require,
@@ -44,21 +43,21 @@ FACTORS = {
     "victim": (SENDER, RECEIVER, BOTH),
     "second move": ("none", "back", "onward"),
     "kind of crash": ("kill", "power-loss"),
-    "writers": ("one", "three at once"),
+    "writers": ("one", "three at once, each with two copies"),
     "restart": ("at once", "late"),
     # A request can wake a server that is stuck.
     "clients during the move": ("reading", "silent"),
 }
 KEYS, CLIENTS = (0, 1), ("a", "b", "c")
 # A client that waits for a moment asks so often without a pause.
-QUICK_READS, OLD_COPIES, LATE_SECONDS = 25, 4, 3
+QUICK_READS, LATE_SECONDS = 25, 3
 
 
 def is_possible(situation: Situation) -> bool:
     return situation["victim"] != RECEIVER or situation["crash"] not in (SHOWN, ACKNOWLEDGED)
 
 
-PLAN = Plan(FACTORS, is_possible)
+PLAN = Plan(FACTORS, is_possible, related=("crash", "kind of crash", "writers"))
 
 
 class Pairs(unittest.TestCase):
@@ -83,11 +82,12 @@ def begin() -> Callable[[Situation], None]:
     return play
 
 
-class Episode:
+class Episode(Clients):
     """It begins and ends with all servers running, and with no shard on its way."""
 
     def __init__(self, situation: Situation, history: History, key: int, sender: int) -> None:
-        self.situation, self.history, self.key, self.sender = situation, history, key, sender
+        super().__init__(history, key)
+        self.situation, self.sender = situation, sender
         self.receiver, self.third = random.sample([server for server in SERVERS if server != sender], 2)
         self.victims = {SENDER: [sender], RECEIVER: [self.receiver], BOTH: [sender, self.receiver]}[
             situation["victim"]
@@ -110,16 +110,13 @@ class Episode:
             self.restart()
             # The sender may now repeat a transfer that is long outdated.
             time.sleep(LATE_SECONDS)
-        self.await_arrival(owner)
-        self.repeat_old_requests(owner)
-        for server in SERVERS:
-            if server != owner:
-                self.require_refusal(server)
+        self.require_only_owner(owner)
         return owner
 
     def append_at_sender(self) -> None:
-        clients = CLIENTS[: 1 if self.situation["writers"] == "one" else None]
-        requests = [self.history.begin(self.key, client) for client in clients]
+        clients, copies = (CLIENTS[:1], 1) if self.situation["writers"] == "one" else (CLIENTS, 2)
+        appends = [self.history.begin(self.key, client) for client in clients]
+        requests = [request for request in appends for _ in range(copies)]
         before = self.history.known(self.key)
 
         def write(request: Append) -> bool:
@@ -194,42 +191,3 @@ class Episode:
         for server in random.sample(servers, len(servers)):
             self.down.remove(server)
             start(server)
-
-    def send(self, request: Append, server: int) -> tuple[int, str]:
-        reply = request.send(server)
-        if reply[0] == OK:
-            self.history.acknowledge(request)
-        return reply
-
-    def read(self, server: int) -> bool:
-        """Whether the server serves the key."""
-        known = self.history.known(self.key)
-        reply = get(server, self.key)
-        if reply[0] == OK:
-            self.history.check(self.key, known, server, reply[1])
-        return reply[0] == OK
-
-    def await_arrival(self, server: int, pause_seconds: float = 0.2) -> None:
-        deadline = time.monotonic() + PROGRESS_SECONDS
-        while not self.read(server):
-            require(time.monotonic() < deadline, self.missing(server))
-            time.sleep(pause_seconds)
-            pause_seconds = min(0.2, 1.2 * pause_seconds)
-
-    def missing(self, server: int) -> str:
-        return f"server {server} does not serve key {self.key} within {PROGRESS_SECONDS} s"
-
-    def require_refusal(self, server: int) -> None:
-        status = get(server, self.key)[0]
-        require(
-            status == MISDIRECTED,
-            f"server {server} does not own key {self.key}, but gives {status or 'no answer'} instead of 421",
-        )
-
-    def repeat_old_requests(self, owner: int) -> None:
-        """The latest append of each client comes again, and so do a few older ones."""
-        own = [request for request in self.history.acknowledged if request.key == self.key]
-        latest = {request.client: request for request in own}
-        for request in [*latest.values(), *random.sample(own, min(len(own), OLD_COPIES))]:
-            expect(request.send(owner), OK)
-        require(self.read(owner), self.missing(owner))

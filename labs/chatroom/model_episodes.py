@@ -87,6 +87,10 @@ class ChatEpisodes(Episodes):
         is_get = self._count > 2 and self.rng.random() < 0.5
         self.add(f"{server} {'get' if is_get else 'alive'}")
 
+    def harmless_reads(self, server: int) -> list[str]:
+        """`get` would repeat the whole log each time. The clusters without a rush are expensive already."""
+        return [f"{server} alive"] * self._has_rush
+
     def fail(self) -> None:
         self._kill([self._ids[place] for place in VICTIMS[self.situation.fault]])
 
@@ -165,9 +169,10 @@ class ChatEpisodes(Episodes):
         for server in self._victims:
             self.sleep(self.rng.uniform(0, START_MS))
             self._start([server])
-            self.available.append(server)
             self.sleep(START_MS)
+            self.available.append(server)
             self._ask_all("alive")
+        self._victims = []
 
     def _kill(self, victims: list[int]) -> None:
         self._victims = victims

@@ -4,6 +4,9 @@ An *episode* plays one `Situation`: a load, a fault, the recovery, and then sile
 server that is stuck. Starting servers costs more than an episode does, so a script has several. It ends with a *rush*
 of simultaneous commands, which gives a server's threads conflicting work, and with *lulls*: single moments, each
 followed by silence, because the next command often repairs what a race has left.
+
+A wrong state may last only for a moment. Half of the scripts therefore repeat the lab's *harmless reads* during their
+waits, and all end with a *trickle*: one steady sender, with reads all the while.
 """
 
 from __future__ import annotations
@@ -22,6 +25,10 @@ PLAIN, SLOW, SPLIT = "plain", "slow", "split"
 SMALL, LARGE = "small", "large"
 # About how long servers are busy with a fault that they notice at once, apart from delays.
 REACTION_MS = 60
+# A wait has a round of harmless reads about so often, and at most so many.
+GLANCE_MS, GLANCES_MAX = 300, 6
+# The trickle's gaps are shorter than the usual periods of heartbeats, and it outlasts the usual timeouts.
+TRICKLE_GAP_MS, TRICKLE_MS = (30, 130), 2500
 
 
 class Situation(NamedTuple):
@@ -72,6 +79,9 @@ class Episodes(ABC):
         # Some moments follow a step of this server, or else of any available one.
         self.watched: int | None = None
         self._has_link_faults = False
+        # Its own generator leaves the script's other lines as they would be without the reads.
+        self._onlooker = random.Random(repr(rng.getstate()))
+        self._is_silent = self._onlooker.random() < 0.5
 
     # What a lab defines
 
@@ -98,6 +108,10 @@ class Episodes(ABC):
     @abstractmethod
     def read(self, server: int) -> None:
         """Asks a server something during a load."""
+
+    def harmless_reads(self, server: int) -> Sequence[str]:
+        """Lines that an available server must answer at any moment, and that change nothing."""
+        return ()
 
     def fail(self) -> None:  # noqa: B027 - optional
         """Begins the situation's fault."""
@@ -138,7 +152,14 @@ class Episodes(ABC):
         self.lines += lines
 
     def sleep(self, milliseconds: float) -> None:
-        """Appends a `sleep`, unless it would take no time."""
+        """Waits, unless that would take no time. Harmless reads may interrupt a long wait."""
+        count = min(int(milliseconds // GLANCE_MS), GLANCES_MAX)
+        if count > 0 and not self._is_silent and (reads := self._glance()):
+            step_ms = int(milliseconds / count)
+            for _ in range(count):
+                before_ms = self._onlooker.randrange(1, step_ms)
+                self.add(f"sleep {before_ms}", *reads, f"sleep {step_ms - before_ms}")
+            milliseconds -= count * step_ms
         self.add(*[f"sleep {round(milliseconds, 1):g}"] * (milliseconds >= 0.1))
 
     def await_hold(self, server: int, limit_ms: int = 20) -> None:
@@ -213,7 +234,21 @@ class Episodes(ABC):
         for _ in range(self.LULLS):
             self.lull()
         self.finish()
+        if self._glance():
+            self._trickle()
         return self.lines
+
+    def _glance(self) -> list[str]:
+        return [line for server in self.available for line in self.harmless_reads(server)]
+
+    def _trickle(self) -> None:
+        sender, gap_ms = self.rng.choice(self.available), self.rng.randint(*TRICKLE_GAP_MS)
+        for number in range(1, TRICKLE_MS // gap_ms + 1):
+            self.command(sender)
+            self.sleep(gap_ms)
+            if number * gap_ms % GLANCE_MS < gap_ms:
+                self.add(*self._glance())
+        self.settle()
 
     def _episode(self) -> None:
         timing = self.situation.timing

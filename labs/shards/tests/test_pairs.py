@@ -12,7 +12,6 @@ import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from clients import Clients
 from cluster import (
     ACCEPTED,
     NO_ANSWER,
@@ -28,6 +27,7 @@ from cluster import (
     start,
 )
 from history import Append, History
+from key_clients import Clients
 from situations import Plan, Situation
 
 NEVER, SHOWN, ACKNOWLEDGED = "never", "when a read first shows an append", "at the first answer to an append"

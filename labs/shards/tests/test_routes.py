@@ -10,9 +10,9 @@ import time
 import unittest
 from collections.abc import Callable
 
-from clients import Clients
 from cluster import ACCEPTED, OK, SERVERS, control, empty_servers, expect, isolate, move, start, within
 from history import History
+from key_clients import Clients
 from situations import Plan, Situation
 
 # A is the first sender, and B its receiver.

@@ -35,6 +35,12 @@ class Estimates(unittest.TestCase):
         self.assertAlmostEqual(duration.of_script(script, bayou, "lab"), 2 * 1.3 + 2 * 4 + 2)
         self.assertAlmostEqual(duration.of_script(script, bayou, "ready"), 2 * 0.8 + 3 * 0.3)
 
+    def test_only_hurried_questions_without_a_pause_of_their_own_get_time_for_their_answers(self):
+        script = b"0 start 1 10000\npace none\n0 msg 1 a\n0 waitForAck 1\n0 get chatLog\npace normal\n0 get chatLog\n"
+        self.assertEqual(duration.of_hurried_answers(script, labs.find("raft")), 2)
+        script = b"0 startServer 10000\npace none\n0 printLog\n"
+        self.assertEqual(duration.of_hurried_answers(script, labs.find("bayou")), 0)
+
     def test_parallel_tests_fit_the_container(self):
         for cpus, mib, jobs in ((0.5, 768, 1), (0.25, 384, 1), (2, 3072, 4), (4, 6144, 8), (4, 1500, 2)):
             self.assertEqual(container.jobs(cpus, mib * MIB), jobs)

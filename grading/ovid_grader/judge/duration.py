@@ -11,13 +11,15 @@ import re
 from ovid_grader.judge.tester import LAB_PACE, READY_PACE
 from ovid_grader.lab.cases import Case
 from ovid_master.script import lab_file, labs
-from ovid_master.script.script import Command, read_through
+from ovid_master.script.script import HURRIED, PACE, Command, read_through
 
 # For the sandbox, the master and the servers' answers, in each run of a test.
 OVERHEAD_SECONDS = 2.0
 # At the ready pace: until a new server listens, or until the others have noticed a start or a crash.
 REACTION_SECONDS = 0.5
 DELAYED_HOPS = 6
+# What each of the search's many reads may take, in a lab whose pause after a line is shorter.
+ANSWER_SECONDS = 2.0
 # For `ovid maelstrom test`: its default time limit, and the time for starting, healing, last reads and the checker.
 TIME_LIMIT = re.compile(r"--time-limit[ =](\d+(?:\.\d+)?)")
 CHALLENGE_SECONDS, RECOVERY_SECONDS = 60.0, 20.0
@@ -58,6 +60,22 @@ def of_script(script: bytes, lab: labs.Lab | lab_file.LabFile, pace: str) -> flo
         if command.verb is not None and command.verb.does in waits:
             total += waits[command.verb.does] if pace == LAB_PACE else REACTION_SECONDS
     return total
+
+
+def of_hurried_answers(script: bytes, lab: labs.Lab | lab_file.LabFile) -> float:
+    """The seconds that a script's answers may take after `pace none`, beyond the pauses that `of_script` counts."""
+    if not isinstance(lab, lab_file.LabFile) or lab.seconds.line >= ANSWER_SECONDS:
+        return 0.0
+    count, is_hurried = 0, False
+    for _, command in read_through(script, lab):
+        if isinstance(command, Exception):
+            continue
+        if (verb := command.verb) is not None:
+            is_question = verb.answer is not None and verb.does != lab_file.AWAIT
+            count += is_hurried and is_question and verb.wait == lab_file.UNTIL_ANSWER
+        elif command.word == PACE:
+            is_hurried = command.words[0] == HURRIED
+    return count * (ANSWER_SECONDS - lab.seconds.line)
 
 
 def _own_seconds(command: Command) -> float:

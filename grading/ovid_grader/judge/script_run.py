@@ -219,7 +219,8 @@ class ScriptTester(Tester):
         assert self.settings.limits.seconds is not None
         if case.seed is None:
             return self.settings.limits.seconds
-        waits = duration.of_script(encode(case.script), labs.find(self.lab.for_master), LAB_PACE)
+        script, lab = encode(case.script), labs.find(self.lab.for_master)
+        waits = duration.of_script(script, lab, LAB_PACE) + duration.of_hurried_answers(script, lab)
         return self.settings.limits.seconds + waits
 
     @contextlib.contextmanager

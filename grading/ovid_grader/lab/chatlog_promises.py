@@ -133,7 +133,10 @@ def missing_entries(run: Timeline, is_due: IsDue) -> Iterator[Violation]:
         due = [
             each
             for each in run.acknowledged()
-            if len(each.words) == 1 and each.words <= lacking.keys() and is_due(run, each.acks[0], read)
+            if each.acks[0].at <= question.at
+            and len(each.words) == 1
+            and each.words <= lacking.keys()
+            and is_due(run, each.acks[0], read)
         ]
         for word, count in Counter(word for each in due for word in each.words).items():
             if read.entries.count(word) < count:
@@ -211,7 +214,9 @@ def _overdue_under(run: Timeline, request: Event, until: float) -> Iterator[Cond
     """The conditions that lasted for the whole deadline while a running server owed its answer."""
     if until < request.at + ANSWER_SECONDS:
         return
-    death = run.life_of(request).death
+    # A request, a kill and a restart can share one instant, so the script's lines break the tie.
+    lives = [life for life in run.lives if (life.start.at, life.start.line) <= (request.at, request.line)]
+    death = [life for life in lives if life.start.server == request.server][-1].death
     ends = [*(each.cause.at for each in run.conditions if each.cause), until]
     for conditions, end in zip(run.conditions, ends):
         seconds = min(end, until, death.at if death else end) - max(request.at, conditions.since)

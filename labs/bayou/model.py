@@ -74,7 +74,9 @@ class Checker:
         self.logs: dict[int, tuple[Log, Event]] = {}
 
     def step(self, index: int, event: Event) -> Violation | None:
-        if event.kind in (START, SENT, FAULT, END):
+        if event.kind == SENT and event.line in self.hurried and event.words == ["printLog"]:
+            self.bounds.observe(event.at)
+        elif event.kind in (START, SENT, FAULT, END):
             self.bounds.advance(event.at, is_command=event.kind == SENT and event.line not in self.hurried)
         if event.kind == START:
             self.start(event)
@@ -134,11 +136,13 @@ class Checker:
         answer = answer_to(self.events, index)
         if answer is None:
             return Violation(TIME, f"`{event.text}` got no answer.", [event], is_timing=True)
-        if any(each.kind == FAULT for each in takewhile(lambda it: it.at < answer.at, self.events[index:])):
+        # The master waits for the answer before a command, but not before a fault or a start.
+        meanwhile = {each.kind for each in takewhile(lambda it: it.at < answer.at, self.events[index:])}
+        if not is_get:
+            return self.check_log(server, answer, is_overtaken=bool(meanwhile & {FAULT, START}))
+        if FAULT in meanwhile:
             raise UnspecifiedError
-        if is_get:
-            return self.check_get(self.clients[event.server], server, event, answer)
-        return self.check_log(server, answer)
+        return self.check_get(self.clients[event.server], server, event, answer)
 
     # Retirement
 
@@ -167,7 +171,8 @@ class Checker:
 
     # Logs
 
-    def check_log(self, server: Server, answer: Event) -> Violation | None:
+    def check_log(self, server: Server, answer: Event, is_overtaken: bool) -> Violation | None:
+        """The bounds do not hold for an answer that a fault or a start has overtaken."""
         log = parse_log(answer)
         if log is None:
             text = f"The log of server {server.id} is not a list of entries such as PUT:(song,url):TRUE."
@@ -175,6 +180,8 @@ class Checker:
         # A server's last log includes its earlier ones.
         earlier, self.logs[server.id] = list(self.logs.values()), (log, answer)
         self.bounds.confirm(server, log)
+        if is_overtaken:
+            return check_against_earlier(log, answer, earlier)
         return (
             check_against_earlier(log, answer, earlier)
             or self.check_upper_bound(server, log, answer)

@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from history import Event
 from model_answers import CREATE, DELETE, PUT, RETIRE, Entry, Log
 
-# The assignment's four seconds, less the error of the master's timestamps.
-ROUND_SECONDS = 3.95
+# The assignment's four seconds, and the same less the error of the master's timestamps.
+DEADLINE_SECONDS, ROUND_SECONDS = 4.0, 3.95
 # Less than the pause at the fast pace. After `pace none` there is no pause at all.
 HURRIED_SECONDS = 0.2
 
@@ -111,6 +111,15 @@ class Bounds:
         if rounds:
             self._round_from = now
         self._follows_command = is_command
+
+    def observe(self, now: float) -> None:
+        """Completes the rounds before a `printLog` that may come at any moment. The current round goes on."""
+        if self._follows_command:
+            self.advance(now, is_command=False)
+        rounds = int((now - self._round_from) / DEADLINE_SECONDS)
+        for _ in range(min(rounds, 3)):
+            self._round()
+        self._round_from += rounds * DEADLINE_SECONDS
 
     def start(self, event: Event) -> None:
         server = self.servers[event.server] = Server(event.server, has_joined=event.server == 0)

@@ -45,6 +45,8 @@ class BayouEpisodes(Episodes):
     # Many designs send their whole log to each peer, so a long one is expensive.
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 5, 3, 2, 25
     LULLS = 2
+    # Each read has the whole log. The deadline begins anew with each write, so it never passes in a trickle.
+    GLANCES_MAX, TRICKLE_MS = 2, 0
 
     @staticmethod
     def is_possible(situation: Situation) -> bool:
@@ -56,6 +58,7 @@ class BayouEpisodes(Episodes):
     def begin(self) -> None:
         self.available = [0, 1, 2]
         self._started, self._victim, self._turn = 3, 0, 0
+        self._joining: int | None = None
         self._written = dict.fromkeys(CLIENTS, (SONGS[0], 0))  # each one's last song and server
         self.add(*(f"{server} startServer {10000 + server}" for server in self.available))
         self.add(*(f"{client} startClient {10000 + client}" for client in CLIENTS))
@@ -83,6 +86,10 @@ class BayouEpisodes(Episodes):
             self.add(f"{server} printLog")
         self.add(f"{client} get {song} {own if own in self.available else server}")
         self.add(f"{client} get {self.rng.choice([song, *SONGS])} {server}")
+
+    def harmless_reads(self, server: int) -> list[str]:
+        """A `get` would change what its client has seen."""
+        return [f"{server} printLog"] * (server != self._joining)
 
     def fail(self) -> None:
         kind, who = self.situation.fault.split()
@@ -126,6 +133,7 @@ class BayouEpisodes(Episodes):
         """The model allows a second round for the news of a commit."""
         self.available = sorted({*self.available, self._victim})
         self.sleep(ROUND_MS)
+        self._joining = None
         self.add(f"{self.rng.choice(self.available)} printLog")
         self.sleep(ROUND_MS)
         self._read_all()
@@ -143,12 +151,15 @@ class BayouEpisodes(Episodes):
         self.add(f"partition {victim} {ids(self.available)}", f"reset {victim} {remaining}")
         self.command(victim)
         self._retire(victim)
-        self.add(f"sleep {ROUND_MS}", "heal", f"sleep {ROUND_MS}")
+        self.sleep(ROUND_MS)
+        self.add("heal")
+        self.sleep(ROUND_MS)
         self._victim = remaining
         self.settle()
 
     def _start(self) -> None:
         self._victim, self._started = self._started, self._started + 1
+        self._joining = self._victim
         self.add(f"{self._victim} startServer {10000 + self._victim}", "sleep 1000")
 
     def _retire_cut_off(self, victim: int, others: list[int]) -> None:
@@ -161,7 +172,9 @@ class BayouEpisodes(Episodes):
             self.command(server)
             self._retire(server)
         self.available = [server for server in others if server not in victims]
-        self.add(f"partition {ids(victims)} {ids(self.available)}", f"sleep {ROUND_MS}", "heal")
+        self.add(f"partition {ids(victims)} {ids(self.available)}")
+        self.sleep(ROUND_MS)
+        self.add("heal")
 
     def _retire(self, server: int) -> None:
         """No request may be on its way to a server that retires."""

@@ -42,6 +42,8 @@ class ChainEpisodes(Episodes):
     LONGEST_MS: ClassVar = {NONE: 65_000}
     # Five episodes with two starts each use up the ids.
     EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS, LULLS = 5, 30, 30, 18
+    # The streams of the repairs take the trickle's place.
+    TRICKLE_MS = 0
 
     @staticmethod
     def is_possible(situation: Situation) -> bool:
@@ -83,6 +85,12 @@ class ChainEpisodes(Episodes):
             self.add("snapshot")
         if not self._has_new_tail:
             self.add(f"get {self._song}")
+
+    def harmless_reads(self, server: int) -> list[str]:
+        """A snapshot would trigger a crash point. The song that is being changed gets half of the reads."""
+        if server != self._living[-1] or self._has_new_tail:
+            return []
+        return [f"get {song}" for song in (*SONGS, *[self._song] * len(SONGS))]
 
     def fail(self) -> None:
         for number, (verb, end) in enumerate(CRASHES[self.situation.fault]):
@@ -174,8 +182,7 @@ class ChainEpisodes(Episodes):
             self._wait()
             self.add("heal")
         self.settle()
-        for _ in range(self.LULLS):
-            self.lull()  # With two servers, an acknowledgement returns before most holds end.
+        self.lulls()  # With two servers, an acknowledgement returns before most holds end.
         for _ in range(TAIL_CRASHES):
             if self._grow(2):
                 self._lose_tail()
@@ -190,6 +197,7 @@ class ChainEpisodes(Episodes):
     def _lose_tail(self) -> None:
         """The head gets one update while it becomes the tail. No later one makes up for it."""
         self._living.pop()
+        self._has_new_tail = True
         self.add("crash 1")
         self.await_hold(self._living[0], EXIT_MS)
         self.command(self._living[0])

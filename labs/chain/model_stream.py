@@ -58,6 +58,7 @@ class Question:
     sent: Event
     due: int  # so many were past their deadline
     at_tail: int  # so many were known to have reached the tail
+    seconds: float  # its deadline, which stays when the chain becomes idle
 
 
 class Stream:
@@ -74,6 +75,7 @@ class Stream:
         self._network = Network()
         # The longest deadline since the chain was last idle.
         self._seconds = 0.0
+        # The last command other than `get`, and the last start or crash.
         self._commanded_at = self._changed_at = -math.inf
         # The promises that starts and crashes have put to the test since the last repair was due.
         self._repairs: set[str] = set()
@@ -108,16 +110,15 @@ class Stream:
         if verb == "crash" and is_idle and event.server in self._living[1:-1]:
             # It has nothing that the others lack, so it may crash during a join, or below an armed server.
             return all(server > event.server for server in self._armed)
-        if (
-            event.server not in self._living
-            or len(self._histories) > HISTORIES_MAX
-            or self._repairs & {HEAD, NEW_SERVER}
-        ):
+        if event.server not in self._living or len(self._histories) > HISTORIES_MAX:
+            return False
+        has_new_head = bool(self._repairs & {HEAD, NEW_SERVER})
+        if verb == "get":
+            return TAIL not in self._repairs and not (has_new_head and event.server == self._living[0])
+        if has_new_head:
             return False
         if verb in UPDATES:
             return is_read or not self._armed
-        if verb == "get":
-            return TAIL not in self._repairs
         if verb == "snapshot":
             return not (self._repairs or self._armed)
         if has_snapshot or self._armed or self._dying:
@@ -137,8 +138,10 @@ class Stream:
                 CRASHES, f"Server {server} was still running after `{order.text}`.", order
             )
         for key, questions in self._asked.items():
-            if (sent := questions[self._answered[key]].sent).at < limit:
-                text = f"Server {key[0]} did not answer `{shown(sent.text)}` within {self._seconds:.1f} s."
+            question = questions[self._answered[key]]
+            sent, seconds = question.sent, max(question.seconds, self._seconds)
+            if sent.at < now - seconds:
+                text = f"Server {key[0]} did not answer `{shown(sent.text)}` within {seconds:.1f} s."
                 return timing_violation(TIME, text, *self._causes, sent)
         while self._due < len(self._updates) and self._updates[self._due].at < limit:
             self._due += 1
@@ -182,7 +185,9 @@ class Stream:
         return None
 
     def _command(self, event: Event) -> None:
-        verb, self._commanded_at = event.words[0], event.at
+        verb = event.words[0]
+        if verb != "get":
+            self._commanded_at = event.at
         if verb in UPDATES:
             for history in self._histories:
                 history.append(len(self._updates))
@@ -193,8 +198,9 @@ class Stream:
             self._dying, self._armed = self._dying | self._armed, {}
         elif verb in ("get", "snapshot"):
             keys = [(event.server, "resp")] if verb == "get" else [(each, verb) for each in self._living]
+            question = Question(event, self._due, self._at_tail, self._seconds)
             for key in keys:
-                self._asked.setdefault(key, []).append(Question(event, self._due, self._at_tail))
+                self._asked.setdefault(key, []).append(question)
         elif verb == "crash":
             self._remove(event.server, event)
         else:

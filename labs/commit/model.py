@@ -155,6 +155,8 @@ def _wrong_reads(run: Run, changes: list[Transaction]) -> Iterator[Violation]:
         # The values that the song may have after the settled changes, and the last read that narrowed them down.
         values: set[str] = {NO_URL}
         witness: Event | None = None
+        # The changes without a known decision that a survivor has applied, each with its answer.
+        applied: dict[Request, Event] = {}
         for read in run.reads:
             if read.song != song or read.answer is None:
                 continue
@@ -162,6 +164,8 @@ def _wrong_reads(run: Run, changes: list[Transaction]) -> Iterator[Violation]:
                 change = unsettled.pop(0)
                 if change.decision == "commit":
                     values, witness = {_value(change)}, None
+                elif change.request in applied:
+                    values, witness = {_value(change)}, applied[change.request]
                 elif change.decision is None:
                     values.add(_value(change))
             earlier = [change for change in history if change.request.sent.at <= read.answer.at]
@@ -172,8 +176,14 @@ def _wrong_reads(run: Run, changes: list[Transaction]) -> Iterator[Violation]:
             allowed |= {_value(change) for change in in_flight}
             if read.result not in allowed:
                 yield _wrong_read(run, read, earlier, allowed, witness)
-            elif len(values) > 1 and not in_flight and not _may_be_stale(run, read):
+            elif _may_be_stale(run, read):
+                continue
+            elif len(values) > 1 and not in_flight:
                 values, witness = {read.result}, read.answer
+            elif read.result not in values:
+                source, *others = (change for change in in_flight if _value(change) == read.result)
+                if not others and read.server.end_at > source.settled_at:
+                    applied.setdefault(source.request, read.answer)
 
 
 def _value(change: Transaction) -> str:

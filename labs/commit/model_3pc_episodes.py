@@ -44,6 +44,8 @@ class CommitEpisodes(Episodes):
     SHORT_MS = (START_MS, START_MS + 500)
     LONGEST_MS: ClassVar = {"kill participant": DOWN_MS.high}
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 12, 3, 2, 6
+    # The master waits for each change, so the rush takes the trickle's place.
+    TRICKLE_MS = 0
 
     @staticmethod
     def is_possible(situation: Situation) -> bool:
@@ -57,6 +59,8 @@ class CommitEpisodes(Episodes):
         self._victims: list[int] = []
         self._songs = [SONGS[0]]
         self._checked = self._urls = 0
+        # Whether the master may still be waiting for the answer to a change.
+        self._is_changing = False
         # Server 0 refuses the most, so it begins as a participant. The coordinator comes first.
         self.available = [*range(1, self._count), 0]
         for server in self.available:
@@ -72,15 +76,20 @@ class CommitEpisodes(Episodes):
         song = rng.choice(SONGS) if kind == OVERWRITE else f"s{len(self._songs) % SONGS_MAX}"
         song = song.ljust(SONG_BYTES.high * (self.situation.size == LARGE), "x")
         if kind == OVERWRITE and rng.random() < 0.4:
-            self._songs.append(song)
-            self.add(f"-1 delete {song}")
+            self._change(song, f"delete {song}")
         elif kind == REFUSED and rng.random() < 0.6:
             self._add(song, 6 + rng.choice([min(self.available), *sorted(self.available)[:2]]))
         else:
             self._add(song)
 
     def read(self, server: int) -> None:
+        self._is_changing = False
         self.add(f"{server} get {self.rng.choice(self._songs[-2:])}")
+
+    def harmless_reads(self, server: int) -> list[str]:
+        """A read would wait for the open change, which the next fault is meant to hit. Most ask for the last song."""
+        songs = [*self._songs[-4:], *self._songs[-1:] * 3]
+        return [] if self._is_changing else [f"{server} get {song}" for song in songs]
 
     def fail(self) -> None:
         rng, fault = self.rng, self.situation.fault
@@ -101,7 +110,8 @@ class CommitEpisodes(Episodes):
         if has_takeover and len(self._victims) == 1 and self.situation.timing == THROUGHOUT:
             self._add(rng.choice(SONGS))  # The master sends it as soon as the new coordinator is known.
         # A new coordinator may also answer for its predecessor, which the master cannot tell apart.
-        self.sleep(START_MS * has_takeover)
+        if has_takeover:
+            self._sleep_through_takeover(START_MS, self.available)
 
     def endure(self, milliseconds: int) -> None:
         self._wait(milliseconds)
@@ -120,7 +130,8 @@ class CommitEpisodes(Episodes):
             self._wait(0)
             self.hesitate()
             coordinator = self.available.pop(0)
-            self.add(f"kill {coordinator}", f"sleep {START_MS + CHANGE_MS}")
+            self.add(f"kill {coordinator}")
+            self._sleep_through_takeover(START_MS + CHANGE_MS, self.available)
             self._start(coordinator)
 
     def settle(self) -> None:
@@ -160,7 +171,8 @@ class CommitEpisodes(Episodes):
         self.sleep(self.rng.uniform(1.2, 1.5) * self.DELAY_MS)
         self.add(f"kill {coordinator}", f"kill {witness}", "sleep 1")
         self._start(witness)
-        self.add(f"sleep {START_MS + CHANGE_MS}", "heal")
+        self._sleep_through_takeover(START_MS + CHANGE_MS, survivors)
+        self.add("heal")
         self._victims = [self.available.pop(0)]
         self._read_all([SONGS[0]])
         self._start(coordinator)
@@ -168,7 +180,7 @@ class CommitEpisodes(Episodes):
 
     def _return_during_takeover(self) -> None:
         """The news of the coordinator's death is slower than a restart. Any server may coordinate afterwards."""
-        coordinator, successor = self.available[:2]
+        coordinator, successor, *survivors = self.available
         self._wait(0)
         self.add(f"kill {successor}", f"sleep {START_MS}", f"delay {coordinator} * {self.DELAY_MS}")
         self._add(SONGS[0])
@@ -176,7 +188,8 @@ class CommitEpisodes(Episodes):
         self.add(f"kill {coordinator}", "sleep 1")
         for server in (successor, coordinator):
             self._start(server)
-            self.add(f"sleep {START_MS + CHANGE_MS}", "heal")
+            self._sleep_through_takeover(START_MS + CHANGE_MS, survivors)
+            self.add("heal")
         self._read_all([SONGS[0]])
 
     def _relay(self) -> None:
@@ -220,9 +233,19 @@ class CommitEpisodes(Episodes):
         self._read_all(list(SONGS[:2]))
 
     def _add(self, song: str, url_bytes: int = 5) -> None:
-        self._songs.append(song)
         self._urls += 1
-        self.add(f"-1 add {song} u{self._urls:0{url_bytes - 1}}")
+        self._change(song, f"add {song} u{self._urls:0{url_bytes - 1}}")
+
+    def _change(self, song: str, command: str) -> None:
+        self._songs.append(song)
+        self._is_changing = True
+        self.add(f"-1 {command}")
+
+    def _sleep_through_takeover(self, milliseconds: int, survivors: list[int]) -> None:
+        """The master stops waiting for a change when it kills the coordinator, or hears of a new one."""
+        available, self.available, self._is_changing = self.available, survivors, False
+        self.sleep(milliseconds)
+        self.available = available
 
     def _wait(self, milliseconds: int) -> None:
         self.read(self.available[0])  # Unlike `sleep`, a read waits for the answer to the change.

@@ -26,6 +26,8 @@ VOTES, ALL_OR_NONE, NO_WAITING = "Votes", "All or none", "No waiting for the dea
 URL_BYTES_BASE = 5
 # A decision that was sent just before the `ack` needs up to 160 ms on the slowest link of the fault model.
 IN_FLIGHT_SECONDS = 0.25
+# A new coordinator may announce itself at its deadline, and then needs a few round trips.
+TAKEOVER_SECONDS = 3.0
 
 
 @dataclass
@@ -61,7 +63,7 @@ class Transaction:
 def transactions(run: Run) -> list[Transaction]:
     """All transactions of the run, in order."""
     found = [_predict(run, request) for request in run.changes]
-    acked_at = math.inf
+    acked_at = committed_at = math.inf
     for each in reversed(found):
         request = each.request
         if request.answer is not None:
@@ -71,10 +73,24 @@ def transactions(run: Run) -> list[Transaction]:
             is_prompt = each.begins_at <= died_at < each.begins_at + PROMISED_SECONDS
             each.settled_at = (each.begins_at if is_prompt else died_at) + PROMISED_SECONDS
         each.settled_at = min(each.settled_at, acked_at + IN_FLIGHT_SECONDS)
-        if request.sent.line in run.hurried and run.has_link_faults(each.begins_at, each.settled_at):
-            # Without pauses, a decision can queue behind earlier messages.
-            each.settled_at = max(each.settled_at, each.begins_at + PROMISED_SECONDS)
+        if request.sent.line in run.hurried:
+            if run.has_link_faults(each.begins_at, each.settled_at):
+                # Without pauses, a decision can queue behind earlier messages.
+                each.settled_at = max(each.settled_at, each.begins_at + PROMISED_SECONDS)
+            # A read may come at any moment, so only the next commit shortens the deadline.
+            each.settled_at = max(each.settled_at, min(_due_at(run, each), committed_at + IN_FLIGHT_SECONDS))
+        if request.answer is not None and request.result == "commit":
+            committed_at = request.answer.at
     return found
+
+
+def _due_at(run: Run, transaction: Transaction) -> float:
+    """The deadline of a change. If its coordinator dies, the survivors get the time to elect one and to decide."""
+    due_at, died_at = transaction.begins_at + PROMISED_SECONDS, transaction.request.server.end_at
+    if died_at > due_at and transaction.request.answer is not None:
+        return due_at
+    deaths = (life.end_at for life in run.lives if life.end_at <= died_at + PROMISED_SECONDS)
+    return max(deaths) + TAKEOVER_SECONDS
 
 
 def _predict(run: Run, request: Request) -> Transaction:

@@ -4,7 +4,7 @@ import random
 import re
 import shutil
 import unittest
-from itertools import combinations, product
+from itertools import combinations, groupby, product
 
 import packages  # noqa: F401
 from grading_support import CHECKOUT, grade
@@ -18,6 +18,7 @@ from ovid_master.script import labs, survey
 MODELS = {
     name: lab_folder.find(name).model for name in ("chatroom", "commit", "paxos", "raft", "chain", "bayou")
 }
+READ = re.compile(r"(\d+ )?(get|alive|printLog)\b")
 
 
 def planned(lab, search):
@@ -53,13 +54,63 @@ class Coverage(unittest.TestCase):
             self.assertLessEqual(len(openings), len(model.episodes.CLUSTERS))
 
 
+class HarmlessReads(unittest.TestCase):
+    def scripts(self, lab):
+        """The silent and the reading version of each script of a grade."""
+        for seed, situations in enumerate(planned(lab, 4)):
+            silent, reading = (lab(random.Random(seed), situations) for _ in range(2))
+            silent.is_silent = True
+            yield silent.script(), reading.script()
+
+    def without_reads(self, script):
+        """The other lines, with the total of each run of waits in tenths of a millisecond."""
+        found, others = [], (line for line in script if not READ.match(line))
+        for is_sleep, group in groupby(others, lambda line: line.startswith("sleep ")):
+            lines = list(group)
+            found += [sum(round(10 * float(line.split()[1])) for line in lines)] if is_sleep else lines
+        return found
+
+    def test_reads_change_no_other_line_and_no_wait(self):
+        for name, model in MODELS.items():
+            added = 0
+            for silent, reading in self.scripts(model.episodes):
+                self.assertEqual(self.without_reads(silent), self.without_reads(reading), name)
+                added += sum(map(bool, map(READ.match, reading))) - sum(map(bool, map(READ.match, silent)))
+            self.assertGreater(added, 500, name)
+
+    def test_lulls_and_waits_at_the_normal_pace_stay_silent(self):
+        class Lab(MODELS["chatroom"].episodes):
+            def lull(self):
+                self.add("lull")
+                self.sleep(1000)
+
+            def finish(self):
+                self.add("pace normal")
+                self.sleep(1000)
+                self.add("pace none")
+                self.sleep(1000)
+
+        text = "\n".join(next(self.scripts(Lab))[1])
+        self.assertIn("lull\nsleep 1000\npace normal\nsleep 1000\npace none\n", text)
+        self.assertNotIn("pace normal\nsleep 1000\npace none\nsleep 1000\n", text)
+
+    def test_each_cluster_with_two_scripts_has_both_kinds(self):
+        for name, model in MODELS.items():
+            kinds = {cluster: [] for cluster in model.episodes.CLUSTERS}
+            for test in range(5):
+                for number, script in enumerate(episode_plan.of_test(model.episodes, test, 4)):
+                    kinds[script[0].cluster].append(episode_plan.is_silent(test, number))
+            for cluster, found in kinds.items():
+                self.assertEqual(len(set(found)), min(len(found), 2), (name, cluster))
+
+
 class Overlaps(unittest.TestCase):
-    def check(self, lab, steps):
+    def check(self, lab, steps, step_seconds=0.0001):
         """The broken promise. `0 get` is a command, `0> resp` an answer, and `+1.5` a wait in seconds."""
         record, now = [], 0.0
         for line, step in enumerate(f"pace none; {steps}".split("; "), 1):
             who, _, text = step.partition(" ")
-            now += float(who) if who[0] == "+" else 0.0001
+            now += float(who) if who[0] == "+" else step_seconds
             events = [("command", -1, step)]
             if who[-1] == ">":
                 events = [(HEARD, who[:-1], text)]
@@ -110,6 +161,14 @@ class Overlaps(unittest.TestCase):
         cases |= {f"0> ack 1 0; {slow}": "A majority is enough", f"0> ack 1 0; reset 0 1; {slow}": None}
         self.judge("paxos", start, cases)
 
+    def test_a_restarted_server_owes_no_answer_from_the_instant_of_its_restart(self):
+        start, restart = "0 start 3 1; 1 start 3 1; 2 start 3 1; +4", "kill 0; 0 start 3 1"
+        for request in ("0 get chatLog", "0 msg 1 a"):
+            self.assertIsNone(self.check("raft", f"{start}; {request}; {restart}; +21", 0))
+            self.assertEqual(
+                self.check("raft", f"{start}; {restart}; {request}; +21", 0), "A majority is enough"
+            )
+
     def test_a_chain_shows_prefixes_of_its_history(self):
         ack, x, y = "1> ack commit", "<add:a:x>", "<add:a:y>"
         cases = {
@@ -139,6 +198,51 @@ class Overlaps(unittest.TestCase):
         }
         self.judge("chain", start, cases)
 
+    def test_the_tail_is_judged_while_the_head_changes(self):
+        start = "0 addReplica 1; +2; 1 addReplica 1; +2; 2 addReplica 1; +2; 2 add a x; 2> ack commit; +2"
+        cases = {
+            "3 addReplica 1; 0 get a; 0> resp x": None,
+            "3 addReplica 1; 0 get a; 0> resp NONE": "A new server",
+            "2 add a y; 2 crash; 0 get a; 0> resp x; 0 get a; 0> resp y": None,
+            "2 add a y; 2 crash; 0 get a; 0> resp y; 0 get a; 0> resp x": "A dead head",
+            "2 crash; +1.1; 1 crash; 0 get a; 0> resp NONE": None,
+            "0 get a; 3 addReplica 1; 0> resp NONE": "A new server",
+        }
+        self.judge("chain", start, cases)
+
+    def test_a_get_keeps_its_deadline_when_the_chain_becomes_idle(self):
+        start = "0 addReplica 1; +2; 1 addReplica 1; +2; delay * * 100; 1 add a x; +0.3; 1> ack commit; heal; +1.2"
+        cases = {
+            "0 get a; +1.5; 0> resp x": None,
+            "0 get a; +1.7; 0> resp x": "Time",
+            "0 get a; +0.2; 1 add a y; 0> resp x; +1.1": "Acknowledgements",
+        }
+        self.judge("chain", start, cases)
+
+    def test_a_commit_participant_may_lag_until_the_deadline_or_the_next_commit(self):
+        old = "1 get a; 1> resp NONE"
+        cases = {
+            f"0> ack commit; +1.9; {old}": None,
+            f"0> ack commit; +2; {old}": "All or none",
+            f"0> ack commit; 0 add b y; 0> ack commit; +0.3; {old}": "All or none",
+            f"0> ack commit; 0 add b too-long; 0> ack abort; +0.3; {old}": None,
+            f"0> ack commit; kill 0; 1> coordinator 1; +2.9; {old}": None,
+            f"0> ack commit; kill 0; 1> coordinator 1; +3; {old}": "All or none",
+        }
+        self.judge("commit", "0 start 2 1; +4; 1 start 2 1; +4; 0 add a x", cases)
+
+    def test_a_change_that_a_survivor_has_shown_during_a_takeover_must_commit(self):
+        start = "0 start 3 1; +4; 1 start 3 1; +4; 2 start 3 1; +4; 0 add a x; kill 0; 1> coordinator 1"
+        shown, old = "2 get a; 2> resp x", "1 get a; 1> resp NONE"
+        cases = {
+            f"{old}; +3; 1 get a; 1> resp x": None,
+            f"{old}; +3; {old}": None,
+            f"{shown}; {old}; +3; 1 get a; 1> resp x": None,
+            f"{shown}; +3; {old}": "All or none",
+            f"{shown}; kill 2; +3; {old}": None,
+        }
+        self.judge("commit", start, cases)
+
     def test_a_commit_server_may_be_joining_or_newly_dead(self):
         join = "+3; 1 start 2 1; 0 add a x"
         cases = {
@@ -163,6 +267,18 @@ class Overlaps(unittest.TestCase):
             "2 get a 0; 2> getResp a:x": "A client never goes back in time",
             "0 breakConn 1; 2 add a z 0; 2 get a 1; 2> getResp a:z": None,
             "0 breakConn 1; +4; 2 add a z 0; 2 get a 1; 2> getResp a:z": "Only over connections",
+        }
+        self.judge("bayou", start, cases)
+
+    def test_a_bayou_log_is_judged_at_any_moment_and_moves_no_deadline(self):
+        start = "0 startServer 1; 1 startServer 1; 2 startClient 1; 0 createConn 1; +8"
+        empty = "1 printLog; 1> log CREATE:(1):TRUE"
+        cases = {
+            f"2 add a x 0; +3.99; {empty}": None,
+            f"2 add a x 0; +3.99; {empty}; +0.02; {empty}": "All get everything",
+            f"2 add a x 0; {empty},PUT:(a,x):TRUE; {empty},PUT:(a,x):FALSE": "One server decides",
+            "1 printLog; reset 0 1; 1> log CREATE:(1):FALSE; +4; 1 printLog; 1> log ": "All get everything",
+            f"{empty}; 1 printLog; 3 startServer 1; 1> log CREATE:(1):TRUE,CREATE:(3):FALSE": None,
         }
         self.judge("bayou", start, cases)
 

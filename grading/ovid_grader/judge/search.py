@@ -161,11 +161,12 @@ def _short_trials(settings: Settings, case: Case) -> list[Case]:
     """The test's share of the short scripts. The seed decides their details, but not their situations."""
     if settings.model is None or (episodes := settings.model.episodes) is None:
         return []
-    plan, trials = episode_plan.of_test(episodes, lab_model.number_of(case), settings.search_scripts), []
-    for number, situations in enumerate(plan):
+    test, trials = lab_model.number_of(case), []
+    for number, situations in enumerate(episode_plan.of_test(episodes, test, settings.search_scripts)):
         rng = random.Random(f"{case.name} {case.seed} short {number}")
-        lines = episodes(rng, rng.sample(situations, len(situations))).script()
-        script = "".join(f"{line}\n" for line in lines)
+        writer = episodes(rng, rng.sample(situations, len(situations)))
+        writer.is_silent = episode_plan.is_silent(test, number)
+        script = "".join(f"{line}\n" for line in writer.script())
         trials.append(replace(case, path="", script=script, expected=lab_model.PROMISES_ONLY))
     return trials
 

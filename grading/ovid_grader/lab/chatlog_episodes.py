@@ -45,6 +45,8 @@ class ChatLogEpisodes(Episodes):
     # The deadline for catching up grows with the log, so long scripts would mostly wait.
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 5, 4, 2, 12
     LULLS = 14
+    # The trickle outlasts the second that a server may lag.
+    GLANCES_MAX, TRICKLE_MS = 3, 1500
     # Whether servers have to catch up only after a new message.
     NEEDS_MESSAGE = False
 
@@ -90,6 +92,10 @@ class ChatLogEpisodes(Episodes):
 
     def read(self, server: int) -> None:
         self.add(f"{server} get chatLog")
+
+    def harmless_reads(self, server: int) -> list[str]:
+        """A minority has to answer too. After `waitForAck`, a read waits only as long as the next fault does."""
+        return [f"{server} get chatLog"]
 
     def fail(self) -> None:
         kind, who = self.situation.fault.split()
@@ -161,6 +167,8 @@ class ChatLogEpisodes(Episodes):
             # The deadline for an acknowledgement does not grow with the number of rivals on slow links.
             self.sleep(500)
             self.heal()
+        elif is_disturbed:
+            self.glance(self.available)
         orphans = [mid for mid, holders in self._open.items() if not holders]
         self._await()
         self.heal()
@@ -240,6 +248,7 @@ class ChatLogEpisodes(Episodes):
             self.add(f"{server} start {len(self._servers)} {FIRST_PORT + self._starts}")
             self._starts += 1
             self.available.append(server)
+            self.glance([server])
 
     def _new(self, word: str = "") -> int:
         """Mids have no order."""

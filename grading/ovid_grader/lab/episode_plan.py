@@ -26,6 +26,15 @@ def of_test(lab: type[Episodes], test: int, search: int) -> list[Script]:
     return [scripts[number % len(scripts)] for number in range(test % SEEDS, count, SEEDS)]
 
 
+def is_silent(test: int, number: int) -> bool:
+    """Whether a test's script, which counts from 0, does without harmless reads.
+
+    The scripts of a grade alternate, so each cluster with two scripts has both kinds. The seed has no say,
+    because a bug may show in only one situation and only one kind, and a grade should not depend on the seed.
+    """
+    return (test % SEEDS + number * SEEDS) % 2 == 1
+
+
 def describe(lab: type[Episodes], tests: Sequence[int], search: int) -> list[str]:
     """Lines about what these tests cover, and about each pair that they do not."""
     scripts = [script for test in tests for script in of_test(lab, test, search)]

@@ -5,15 +5,17 @@ server that is stuck. Starting servers costs more than an episode does, so a scr
 of simultaneous commands, which gives a server's threads conflicting work, and with *lulls*: single moments, each
 followed by silence, because the next command often repairs what a race has left.
 
-A wrong state may last only for a moment. Half of the scripts therefore repeat the lab's *harmless reads* during their
-waits, and all end with a *trickle*: one steady sender, with reads all the while.
+A wrong state may last only for a moment. Unless a script is *silent*, it therefore repeats the lab's *harmless reads*
+during its waits, most often at their beginning. The reads take their time from the wait, and have their own random
+numbers, so the other lines are those of the silent script. All scripts end with a *trickle*: one steady sender, with
+reads all the while.
 """
 
 from __future__ import annotations
 
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import ClassVar, NamedTuple
 
 NONE = "none"
@@ -25,10 +27,12 @@ PLAIN, SLOW, SPLIT = "plain", "slow", "split"
 SMALL, LARGE = "small", "large"
 # About how long servers are busy with a fault that they notice at once, apart from delays.
 REACTION_MS = 60
-# A wait has a round of harmless reads about so often, and at most so many.
-GLANCE_MS, GLANCES_MAX = 300, 6
-# The trickle's gaps are shorter than the usual periods of heartbeats, and it outlasts the usual timeouts.
-TRICKLE_GAP_MS, TRICKLE_MS = (30, 130), 2500
+# A long wait lasts at least so long, and has a round of harmless reads at most so often.
+GLANCE_MS = 300
+# Its first round comes within about the time of a message. Each further early one is so many times later.
+FIRST_GLANCE_MS, GLANCE_GROWTH = 2, (3, 9)
+# The trickle's gaps are shorter than the usual periods of heartbeats.
+TRICKLE_GAP_MS = (30, 130)
 
 
 class Situation(NamedTuple):
@@ -69,6 +73,8 @@ class Episodes(ABC):
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 7, 5, 4, 40
     # The lulls of a script, and the commands that keep arriving while the servers react to a fault.
     LULLS, STREAM_COMMANDS = 4, 0
+    # The rounds of harmless reads after the early ones of a wait. The trickle outlasts the usual timeouts.
+    GLANCES_MAX, TRICKLE_MS = 6, 2500
 
     def __init__(self, rng: random.Random, situations: Sequence[Situation]) -> None:
         self.rng, self._situations = rng, situations
@@ -81,7 +87,12 @@ class Episodes(ABC):
         self._has_link_faults = False
         # Its own generator leaves the script's other lines as they would be without the reads.
         self._onlooker = random.Random(repr(rng.getstate()))
-        self._is_silent = self._onlooker.random() < 0.5
+        # Whether only the trickle has harmless reads. The search sets it before `script`.
+        self.is_silent = False
+        self._is_glancing = False
+        # By index in `lines`, what replaces a line that has harmless reads in or after it. Labs derive names and
+        # sizes from `lines`, so the reads stay out of it.
+        self._expansions: dict[int, list[str]] = {}
 
     # What a lab defines
 
@@ -110,7 +121,10 @@ class Episodes(ABC):
         """Asks a server something during a load."""
 
     def harmless_reads(self, server: int) -> Sequence[str]:
-        """Lines that an available server must answer at any moment, and that change nothing."""
+        """Lines that change nothing, and that an available server must answer now. A wait repeats one of them.
+
+        The master must send them at once, or they would delay the script's next fault.
+        """
         return ()
 
     def fail(self) -> None:  # noqa: B027 - optional
@@ -152,15 +166,22 @@ class Episodes(ABC):
         self.lines += lines
 
     def sleep(self, milliseconds: float) -> None:
-        """Waits, unless that would take no time. Harmless reads may interrupt a long wait."""
-        count = min(int(milliseconds // GLANCE_MS), GLANCES_MAX)
-        if count > 0 and not self._is_silent and (reads := self._glance()):
-            step_ms = int(milliseconds / count)
-            for _ in range(count):
-                before_ms = self._onlooker.randrange(1, step_ms)
-                self.add(f"sleep {before_ms}", *reads, f"sleep {step_ms - before_ms}")
-            milliseconds -= count * step_ms
-        self.add(*[f"sleep {round(milliseconds, 1):g}"] * (milliseconds >= 0.1))
+        """Waits, unless that would take no time. Harmless reads may interrupt the wait."""
+        if milliseconds < 0.1:
+            return
+        milliseconds = round(milliseconds, 1)
+        self.add(*_sleep_lines(milliseconds))
+        if self._may_glance() and (reads := self._choose_reads(self.available)):
+            lines, slept_ms = [], 0.0
+            for at_ms, chosen in self._spread_reads(reads, milliseconds):
+                lines += [*_sleep_lines(round(at_ms, 1) - slept_ms), *chosen]
+                slept_ms = round(at_ms, 1)
+            self._expansions[len(self.lines) - 1] = [*lines, *_sleep_lines(milliseconds - slept_ms)]
+
+    def glance(self, servers: Iterable[int]) -> None:
+        """One round of harmless reads without a wait, unless the script is silent."""
+        if self._may_glance():
+            self._append_reads(servers)
 
     def await_hold(self, server: int, limit_ms: int = 20) -> None:
         """Lets the next line arrive while one of the server's threads is held, if it has several."""
@@ -219,35 +240,67 @@ class Episodes(ABC):
             if rng.random() < 0.5:
                 self.read(rng.choice([self.target(), *self.available]))
 
+    def lulls(self) -> None:
+        """The lulls of a script, without harmless reads."""
+        was_glancing, self._is_glancing = self._is_glancing, False
+        for _ in range(self.LULLS):
+            self.lull()
+        self._is_glancing = was_glancing
+
     # The generator
 
     def script(self) -> list[str]:
         """All lines."""
         self.begin()
         self.add("pace none")
+        self._is_glancing = not self.is_silent
         for situation in self._situations:
             self.situation = situation
             self._episode()
         calm = (NONE, THROUGHOUT, PLAIN, self.COMMANDS[0], self.SERVERS[0], self.SENDERS[0], self.SIZES[0])
         self.situation = Situation(self.situation.cluster, *calm)
         self.heal()
-        for _ in range(self.LULLS):
-            self.lull()
+        self.lulls()
         self.finish()
-        if self._glance():
+        if self.TRICKLE_MS and self._choose_reads(self.available):
             self._trickle()
-        return self.lines
+        return [each for index, line in enumerate(self.lines) for each in self._expansions.get(index, [line])]
 
-    def _glance(self) -> list[str]:
-        return [line for server in self.available for line in self.harmless_reads(server)]
+    def _may_glance(self) -> bool:
+        """At the normal pace, each read would add a pause."""
+        paces = (line for line in reversed(self.lines) if line.startswith("pace "))
+        return self._is_glancing and next(paces, None) == "pace none"
+
+    def _choose_reads(self, servers: Iterable[int]) -> list[str]:
+        return [self._onlooker.choice(lines) for server in servers if (lines := self.harmless_reads(server))]
+
+    def _append_reads(self, servers: Iterable[int]) -> None:
+        self._expansions.setdefault(len(self.lines) - 1, self.lines[-1:]).extend(self._choose_reads(servers))
+
+    def _spread_reads(self, reads: list[str], milliseconds: float) -> Iterator[tuple[float, list[str]]]:
+        """The reads of a wait, with their times in ascending order."""
+        rng = self._onlooker
+        if milliseconds < GLANCE_MS:
+            # A short wait times the next line. A fault does not wait for an answer, but a second read would.
+            yield milliseconds * rng.random() ** 2, [rng.choice(reads)]
+            return
+        at_ms = rng.uniform(0, FIRST_GLANCE_MS)
+        while at_ms < GLANCE_MS:
+            yield at_ms, rng.sample(reads, len(reads))
+            at_ms = max(at_ms, 1) * rng.uniform(*GLANCE_GROWTH)
+        rest_ms = milliseconds - GLANCE_MS
+        count = min(int(rest_ms // GLANCE_MS), self.GLANCES_MAX)
+        for number in range(count):
+            # The servers' timeouts expire early in a long wait.
+            yield GLANCE_MS + rest_ms * ((number + rng.random()) / count) ** 2, reads
 
     def _trickle(self) -> None:
         sender, gap_ms = self.rng.choice(self.available), self.rng.randint(*TRICKLE_GAP_MS)
-        for number in range(1, TRICKLE_MS // gap_ms + 1):
+        for number in range(1, self.TRICKLE_MS // gap_ms + 1):
             self.command(sender)
             self.sleep(gap_ms)
             if number * gap_ms % GLANCE_MS < gap_ms:
-                self.add(*self._glance())
+                self._append_reads(self.available)
         self.settle()
 
     def _episode(self) -> None:
@@ -301,3 +354,8 @@ class Episodes(ABC):
 def ids(servers: Iterable[int]) -> str:
     """Servers as a fault command lists them."""
     return ",".join(map(str, sorted(servers)))
+
+
+def _sleep_lines(milliseconds: float) -> list[str]:
+    rounded = round(milliseconds, 1)
+    return [f"sleep {rounded:g}"] if rounded else []

@@ -161,6 +161,20 @@ class ChatEpisodes(Episodes):
         self.settle()
         self._desert()
 
+    def script(self) -> list[str]:
+        """After the trickle, the servers die one by one while a sender is held. That costs no restart."""
+        lines, count = super().script(), len(self.lines)
+        self._large_left = 0
+        while self._has_rush and len(self.available) > 1:
+            sender, victim = self.rng.sample(self.available, 2)
+            for server in self.available * self.BURST_COMMANDS:
+                self.command(server)
+            self.await_hold(sender, 5)
+            self._kill([victim])
+            self.moments(2)
+            self.endure(QUIET_MS)
+        return [*lines, *self.lines[count:]]
+
     def _desert(self) -> None:
         """One server waits long for the others. Each returns at another point of its period for dialling."""
         self.add("heal")

@@ -4,8 +4,8 @@
 //! sockets are queues in the [`Network`], whose [`links`] have latencies and faults. The [`Record`] keeps
 //! what happened, and a [`Snapshot`] lets a run continue several times. A [`Journal`] picks the snapshot from
 //! which a run continues. The engine knows nothing about labs or workloads. Its users are Gossip Glomers,
-//! `ovid test`, and through [`remote`] the labs' master. For debugging, a [`CallLog`] lists every system
-//! call.
+//! `ovid test`, and through [`remote`] the labs' master. The last two can play a [`quorum`] schedule. For
+//! debugging, a [`CallLog`] lists every system call.
 //!
 //! **Invariants.**
 //! - The same seed and the same calls give the same run. A user of the engine takes no virtual time, and
@@ -21,6 +21,7 @@ pub mod links;
 mod moment;
 mod network;
 mod numbers;
+pub mod quorum;
 mod record;
 mod relay;
 pub mod remote;

@@ -3,6 +3,7 @@
 //! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and
 //! [`timeouts`] has its timers. [`udp`] carries datagrams, and [`dns`] answers those that ask for a name.
 //! [`subnets`] keeps the hosts of different networks apart, and [`neighbours`] handles vacant addresses.
+//! [`parking`] delays packets until further notice.
 //!
 //! An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the call that
 //! sends it. Any other waits for the end of the step, and then takes its link.
@@ -15,6 +16,7 @@ mod dns;
 mod interface;
 mod neighbours;
 mod packets;
+mod parking;
 mod pipe;
 mod ports;
 mod socket;
@@ -55,6 +57,8 @@ pub struct Network {
     zone: Option<Zone>,
     unpowered: SortedSet<u32>,
     links: SortedMap<(u32, u32), Link>,
+    /// The parked links, with their datagrams.
+    parked: SortedMap<(u32, u32), Vec<Datagram>>,
     sockets: BTreeMap<SocketId, Socket>,
     last_id: u64,
     /// The sockets that hold a port, and those of them that receive new connections or datagrams.
@@ -141,6 +145,7 @@ impl Network {
             zone: None,
             unpowered: SortedSet::new(),
             links: SortedMap::new(),
+            parked: SortedMap::new(),
             sockets: BTreeMap::new(),
             last_id: 0,
             bound: SortedSet::new(),
@@ -251,11 +256,13 @@ impl Network {
         self.unpowered.remove(&host);
     }
 
-    /// Resets the connections that use one of the selected links, at both ends and at once.
+    /// Resets the connections that use one of the selected links, at both ends and at once. The datagrams
+    /// that are parked there are lost too.
     pub fn reset(&mut self, selects: impl Fn((u32, u32)) -> bool) {
         for id in self.connections(|(from, to)| selects((from, to)) || selects((to, from))) {
             self.reset_by_fault(id);
         }
+        self.lose_parked_datagrams(|(from, to)| selects((from, to)) || selects((to, from)));
     }
 
     /// Call this after a lab's server has died. What it has sent and a cut link holds never arrives.

@@ -11,6 +11,7 @@
 
 mod debugging;
 mod latin1;
+mod quorum;
 mod requests;
 mod shelf;
 mod stops;
@@ -23,7 +24,7 @@ use std::rc::Rc;
 use serde_json::{Value, json};
 
 use self::latin1::path_of;
-use self::requests::{Answer, Connections, Master};
+use self::requests::{Answer, Master, State};
 pub use self::shelf::Shelf;
 use crate::{CallLog, Engine, Journal, Record, Settings};
 
@@ -40,7 +41,7 @@ struct Server {
 
 struct Run {
     journal: Journal,
-    connections: Connections,
+    state: State,
     /// The master appends to this file too.
     record: Option<File>,
 }
@@ -77,7 +78,7 @@ impl Server {
                     None => Journal::without_file(engine, None),
                 };
                 self.steps_max.set(steps_max);
-                self.run = Some(Run { journal, connections: Connections::new(), record: None });
+                self.run = Some(Run { journal, state: State::default(), record: None });
             }
             ("record", [path], Some(run)) => {
                 run.record = Some(File::options().append(true).open(path_of(path).ok_or_else(invalid)?)?);
@@ -110,18 +111,18 @@ impl Server {
                     // What a person does cannot be repeated, and a snapshot has no stop.
                     run.journal.leave().map_err(io::Error::other)?;
                 }
-                let (connections, steps_max) = (run.connections.clone(), Rc::clone(&self.steps_max));
+                let (state, steps_max) = (run.state.clone(), Rc::clone(&self.steps_max));
                 let (key, advances) = (request.clone(), Cell::new(None));
                 let answer = run.journal.try_call(key, move |engine| {
                     engine.set_steps_max(steps_max.get());
-                    Master::new(engine, connections.clone(), &advances).answer(&request).map(Some).ok_or(())
+                    Master::new(engine, state.clone(), &advances).answer(&request).map(Some).ok_or(())
                 });
                 let Some(mut answer) = answer.map_err(|()| invalid())? else {
                     return run.journal.leave().map_err(io::Error::other);
                 };
                 run.journal.count_output(answer.bytes);
                 run.record.iter().try_for_each(|mut file| file.write_all(&answer.record))?;
-                run.connections = std::mem::take(&mut answer.connections);
+                run.state = std::mem::take(&mut answer.state);
                 answer.events.splice(0..0, std::mem::take(&mut self.reply.events));
                 self.reply = answer;
             }

@@ -82,9 +82,20 @@ impl Network {
     }
 
     pub(super) fn deliver_due(&mut self, id: SocketId) {
-        let (now, mut needs_answer) = (self.now, false);
+        let now = self.now;
         self.leave_wire(id, now);
-        while let Some((_, segment)) = pop_due(&mut self.socket(id).pipe.held, now) {
+        let pipe = &mut self.socket(id).pipe;
+        while let Some((_, segment)) = pop_due(&mut pipe.held, now) {
+            pipe.parked.push_back(segment);
+        }
+        if !self.parked.contains_key(&self.sockets[&id].ends()) {
+            self.deliver_parked(id);
+        }
+    }
+
+    pub(super) fn deliver_parked(&mut self, id: SocketId) {
+        let mut needs_answer = false;
+        while let Some(segment) = self.socket(id).pipe.parked.pop_front() {
             self.socket(id).pipe.bytes -= if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
             needs_answer |= !matches!(segment, Segment::Ack | Segment::Reset);
             self.deliver(id, segment);

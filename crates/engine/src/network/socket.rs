@@ -104,9 +104,11 @@ pub(super) struct Pipe {
     pub(super) on_wire: VecDeque<(Time, Segment)>,
     /// Past the wire, each with the earliest time of its delivery.
     pub(super) held: VecDeque<(Time, Segment)>,
+    /// Past the link's other faults, until the link is unparked.
+    pub(super) parked: VecDeque<Segment>,
     /// Whether the last held data is the second piece of a write.
     pub(super) ends_with_half: bool,
-    /// The data in all three queues.
+    /// The data in all four queues.
     pub(super) bytes: usize,
     /// The data that has arrived while the link for its acknowledgement was cut.
     pub(super) unconfirmed_bytes: usize,
@@ -266,7 +268,7 @@ impl Options {
 
 impl Pipe {
     pub(super) fn is_empty(&self) -> bool {
-        self.outgoing.is_empty() && self.on_wire.is_empty() && self.held.is_empty()
+        self.outgoing.is_empty() && self.on_wire.is_empty() && self.held.is_empty() && self.parked.is_empty()
     }
 }
 

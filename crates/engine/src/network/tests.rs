@@ -1,5 +1,6 @@
 //! Connections between two hosts. `tests/linux.rs` compares those on one host with Linux.
 
+mod parking;
 mod timeouts;
 
 use std::cell::RefCell;
@@ -200,7 +201,7 @@ fn random_calls(seed: u64, client_host: u32, is_faulty: bool) -> Vec<String> {
         results.push(format!("{:?}", open.iter().map(|&(side, id)| side.events(id)).collect::<Vec<_>>()));
         let (place, link) = (rng.index(open.len()), [(1, 2), (2, 1)][rng.index(2)]);
         let (side, id) = open[place];
-        match rng.below(if is_faulty { 21 } else { 10 }) {
+        match rng.below(if is_faulty { 23 } else { 10 }) {
             0 => open.push((&pair.client, pair.dial())),
             1 | 2 => open.extend(pair.server.accept(listener).map(|id| (&pair.server, id))),
             3 | 4 => results.push(format!("{:?}", side.send(id, b"data", None))),
@@ -231,6 +232,8 @@ fn random_calls(seed: u64, client_host: u32, is_faulty: bool) -> Vec<String> {
                 pair.network.borrow_mut().power_on(2);
                 listener = pair.listen(true).unwrap();
             }
+            21 => pair.network.borrow_mut().park([link]),
+            22 => pair.network.borrow_mut().unpark([link]),
             _ => {}
         }
     }
@@ -238,6 +241,7 @@ fn random_calls(seed: u64, client_host: u32, is_faulty: bool) -> Vec<String> {
         side.close(id);
     }
     pair.cut(&[(1, 2), (2, 1)], None);
+    pair.network.borrow_mut().unpark([(1, 2), (2, 1)]);
     pair.pass(SECOND * 200);
     let network = pair.network.borrow();
     let left: Vec<_> = network.sockets.iter().map(|(id, it)| (id, it.state, it.other)).collect();

@@ -182,9 +182,24 @@ impl Network {
 
     pub(super) fn land_datagram(&mut self, datagram: Box<Datagram>) {
         let ends = (datagram.host, datagram.route.host);
+        if self.is_cut(ends) {
+            self.discard_datagram(&datagram);
+        } else if let Some(parked) = self.parked.get_mut(&ends) {
+            parked.push(*datagram);
+        } else {
+            self.hand_over_datagram(datagram);
+        }
+    }
+
+    pub(super) fn discard_datagram(&mut self, datagram: &Datagram) {
+        self.datagram_bytes -= cost(&datagram.bytes);
+    }
+
+    pub(super) fn hand_over_datagram(&mut self, datagram: Box<Datagram>) {
+        let ends = (datagram.host, datagram.route.host);
         self.datagram_bytes -= cost(&datagram.bytes);
         let (recorded, length) = (datagram.recorded, datagram.bytes.len());
-        if !self.is_cut(ends) && self.deliver_datagram(datagram) {
+        if self.deliver_datagram(datagram) {
             self.link(ends).delivered_bytes += length as u64;
             self.note("arrive", format_args!(r#""id":{recorded}"#), None);
         }

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::ffi::OsString;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ovid_agent::sorted::SortedMap;
@@ -10,12 +11,18 @@ use ovid_stepper::net::{self, Errno, Network as _, SocketId};
 use serde_json::{Value, json};
 
 use super::latin1::{bytes_of, path_of, text_of};
+use super::quorum::Quorum;
 use crate::links::{Cut, Faults};
 use crate::{Engine, Error, Event, Host, Mount, Notice, PowerLoss, Preemption, Program, Record, Stream};
 
-/// The master's connections, by their numbers, each with its host and whether the master waits to write to
-/// it.
-pub(super) type Connections = SortedMap<u64, (u32, bool)>;
+/// What lasts from one request to the next, outside the engine.
+#[derive(Clone, Default)]
+pub(super) struct State {
+    /// The master's connections, by their numbers, each with its host and whether the master waits to write
+    /// to it.
+    connections: SortedMap<u64, (u32, bool)>,
+    quorum: Option<Rc<Quorum>>,
+}
 
 /// Everything that comes of one request.
 #[derive(Clone, Default)]
@@ -25,7 +32,7 @@ pub(super) struct Answer {
     pub(super) hash: String,
     pub(super) events: Vec<Value>,
     pub(super) record: Vec<u8>,
-    pub(super) connections: Connections,
+    pub(super) state: State,
     /// Roughly the memory that it takes.
     pub(super) bytes: usize,
 }
@@ -33,7 +40,8 @@ pub(super) struct Answer {
 /// Carries out one request.
 pub(super) struct Master<'a> {
     engine: &'a mut Engine,
-    connections: Connections,
+    connections: SortedMap<u64, (u32, bool)>,
+    quorum: Option<Rc<Quorum>>,
     events: Vec<Value>,
     bytes: usize,
     /// Where the wall clock has ended this request before. A repetition must end there too.
@@ -43,22 +51,22 @@ pub(super) struct Master<'a> {
 impl<'a> Master<'a> {
     pub(super) fn new(
         engine: &'a mut Engine,
-        connections: Connections,
+        State { connections, quorum }: State,
         advances: &'a Cell<Option<u64>>,
     ) -> Self {
-        Self { engine, connections, events: Vec::new(), bytes: ANSWER_BYTES, advances }
+        Self { engine, connections, quorum, events: Vec::new(), bytes: ANSWER_BYTES, advances }
     }
 
     /// `None` if the request is malformed.
     pub(super) fn answer(mut self, request: &[Value]) -> Option<Answer> {
         let result = self.carry_out(request)?;
         self.collect_events();
-        let Self { engine, connections, events, bytes, .. } = self;
+        let Self { engine, connections, quorum, events, bytes, .. } = self;
         let record = engine.network().record().map(Record::take).unwrap_or_default();
         let texts = request.iter().chain([&result]).filter_map(Value::as_str).map(str::len);
         let bytes = bytes + record.len() + texts.sum::<usize>();
         let (now_us, hash) = (micros(engine.now()), engine.fingerprint());
-        Some(Answer { result, now_us, hash, events, record, connections, bytes })
+        Some(Answer { result, now_us, hash, events, record, state: State { connections, quorum }, bytes })
     }
 
     fn carry_out(&mut self, request: &[Value]) -> Option<Value> {
@@ -94,10 +102,20 @@ impl<'a> Master<'a> {
                 let links: SortedMap<_, _> = links.as_array()?.iter().map(link_of).collect::<Option<_>>()?;
                 engine.network().change_links(links.keys().copied(), |ends, faults| *faults = links[&ends]);
             }
-            ("reset", [links]) => {
+            (name @ ("reset" | "park" | "unpark"), [links]) => {
                 let links: Vec<(u32, u32)> = serde_json::from_value(links.clone()).ok()?;
-                engine.network().reset(|ends| links.contains(&ends));
+                match name {
+                    "park" => engine.network().park(links),
+                    "unpark" => engine.network().unpark(links),
+                    _ => engine.network().reset(|ends| links.contains(&ends)),
+                }
             }
+            ("quorum", _) => self.quorum = Some(Rc::new(Quorum::new(arguments)?)),
+            ("quorum_moves", [answered]) => {
+                let answered = serde_json::from_value(answered.clone()).ok()?;
+                return Some(Rc::make_mut(self.quorum.as_mut()?).next_moves(answered).into());
+            }
+            ("quorum_end", []) => self.quorum = None,
             ("scan", []) => return Some(engine.network().has_open_ports(host).into()),
             ("traffic", []) => return Some(json!(engine.network().traffic())),
             ("preempt", [longest_us, seed, count_max]) => {
@@ -202,6 +220,15 @@ impl<'a> Master<'a> {
     fn collect_events(&mut self) -> usize {
         let mut weight = 0_usize;
         while let Some((at, host, event)) = self.engine.take_event() {
+            if let (Some(quorum), Event::Activity { messages, shape, disk_use }) = (&mut self.quorum, &event)
+            {
+                let steps = Rc::make_mut(quorum).observe(host, messages.len(), *shape, disk_use.is_some());
+                if let Some(steps) = steps {
+                    self.events.push(json!([micros(at), host, "quorum_step", steps]));
+                    weight = usize::MAX;
+                }
+                continue;
+            }
             self.bytes += ANSWER_BYTES;
             weight = weight.saturating_add(if let Event::Output(_, bytes) = &event {
                 self.bytes += bytes.len();

@@ -222,7 +222,7 @@ platform-labs = $(addprefix platform/,bayou raft paxos chain commit glomers chat
 $(platform-labs): platform/%: $(build)
 	$(platforms) --labs $* $(call size,--shared --parts correct wrong,)
 
-system-files = $(addprefix examples/systems/,$(addsuffix /system.toml,etcd nats queue redis register) etcd/upgrade.toml) \
+system-files = $(addprefix examples/systems/,$(addsuffix /system.toml,etcd nats queue redis register) etcd/upgrade.toml etcd/quorum.toml) \
 	$(wildcard tests/systems/*.toml tests/systems/disk/*.toml)
 safe-systems = $(addprefix safe/,$(system-files))
 search = --seed $(first-seed) --seeds 100 --budget $(call size,20,300) --jobs 1

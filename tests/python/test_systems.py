@@ -364,6 +364,15 @@ class RealSystems(InFolder):
         self.require("etcd")
         self.ovid(EXAMPLES / "etcd/system.toml", "--seeds", 2, "--time-limit", 8, status=0)
 
+    def test_etcd_under_quorum_schedules(self):
+        self.require("etcd")
+        self.put("client.py", (EXAMPLES / "etcd/client.py").read_text())
+        self.put("system.toml", (EXAMPLES / "etcd/quorum.toml").read_text().replace(', "power-loss"', ""))
+        self.assertRegex(self.ovid("--seed", 1, "--time-limit", 15, status=0), r"[1-9] quorum")
+        self.assertGreater((self.folder / "store/latest/log.txt").read_text().count("talks only to"), 2)
+        self.edit("system.toml", "count = 3", "count = 2")
+        self.assertIn("`quorum` needs at least 3 servers", self.ovid(status=2))
+
     def test_redis(self):
         self.require("redis-server")
         self.ovid(EXAMPLES / "redis/system.toml", "--seeds", 2, "--time-limit", 8, status=0)

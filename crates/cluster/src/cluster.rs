@@ -92,6 +92,7 @@ pub struct Cluster<'a> {
     /// The host and the number of each request of `ovid-control` that waits for its turn.
     control_requests: VecDeque<(u32, u64)>,
     watcher: Option<Rc<RefCell<dyn Watcher>>>,
+    quorum: Option<injection::quorum::Awaiting>,
     recovery: Recovery,
     docker: Daemon,
 }
@@ -226,6 +227,7 @@ impl<'a> Cluster<'a> {
             cuts: SortedMap::new(),
             control_requests: VecDeque::new(),
             watcher: None,
+            quorum: None,
             recovery: Recovery::default(),
             docker: Daemon::new(blueprint),
         };

@@ -73,6 +73,7 @@ impl Fault {
                 listed(each.map(|(&id, amount)| format!("{} by {amount} ms", blueprint.name(id))))
             }
             Kind::Drop | Kind::Duplicate => format!("{percent} % of the datagrams of {names}"),
+            Kind::Quorum => format!("schedule among {names}"),
             _ => names,
         };
         let (name, seconds) = (blueprint.fault_name(kind), Duration::from_micros(duration_us).as_secs_f64());

@@ -28,6 +28,9 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
     let mut kinds: Vec<_> = system.faults().into_iter().filter(|&kind| !targets(kind).is_empty()).collect();
     rng.shuffle(&mut kinds);
     kinds.truncate(1 + rng.index(kinds.len().max(1)));
+    // A quorum schedule controls all links and pauses of its servers, so it has its seeds to itself.
+    let has_quorums = kinds.first() == Some(&Kind::Quorum);
+    kinds.retain(|&kind| (kind == Kind::Quorum) == has_quorums);
     // A second loss of data could destroy the last copy before the first victim has caught up.
     let destructive = kinds.iter().copied().find(|kind| kind.destroys_data());
     kinds.retain(|&kind| !kind.destroys_data() || Some(kind) == destructive);
@@ -88,7 +91,7 @@ fn draw(kind: Kind, is_long: bool, system: &System, [targets, drivers]: [&[u32];
     let mut victims = targets.to_vec();
     rng.shuffle(&mut victims);
     victims.truncate(match rng.below(3) {
-        _ if kind == Kind::ClockSkew => targets.len(),
+        _ if matches!(kind, Kind::ClockSkew | Kind::Quorum) => targets.len(),
         _ if kind.destroys_data() => 1,
         0 => 1,
         1 => ((targets.len() - 1) / 2).clamp(1, system.victims_max),
@@ -98,6 +101,8 @@ fn draw(kind: Kind, is_long: bool, system: &System, [targets, drivers]: [&[u32];
     let duration_us = match rng.below(12) {
         _ if is_long => log_uniform(usual_us.min(longest_us), longest_us, rng),
         _ if kind == Kind::Reset => 0,
+        // Several rounds, each of which may need an election.
+        _ if kind == Kind::Quorum => rng.between(usual_us..=3 * usual_us),
         0..4 if kind.restarts() => 0,
         4..6 => log_uniform(1000, usual_us, rng),
         _ => rng.below(usual_us),

@@ -233,6 +233,7 @@ impl System {
         };
         system.check_faults_of_services(&top)?;
         system.check_custom_faults(&top)?;
+        fault_kinds::check_quorum(&system.servers, &top)?;
         Ok(system)
     }
 

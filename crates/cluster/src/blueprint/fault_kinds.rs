@@ -24,6 +24,7 @@ pub enum Kind {
     ClockJump,
     ClientPause,
     ClientKill,
+    Quorum,
     /// By its place in the file.
     #[value(skip)]
     Custom(u32),

@@ -4,6 +4,7 @@
 //! when none is active.
 
 mod damage;
+pub(super) mod quorum;
 
 use std::time::Duration;
 
@@ -76,6 +77,7 @@ impl Context<'_> {
         self.cluster().announce(&Fault { duration_us, ..fault.clone() });
         let stopped = match fault.kind {
             Kind::Custom(place) => return self.operate(fault, place, end).await,
+            Kind::Quorum => return self.play_quorums(fault, end).await,
             Kind::Corrupt | Kind::Truncate => return self.damage(fault, end, limit).await,
             Kind::Drop | Kind::Duplicate => {
                 let earlier_hits = self.cluster().disturb_datagrams(fault, fault.percent);

@@ -32,7 +32,8 @@ impl Cluster<'_> {
     }
 
     pub(super) fn needs_activity(&self) -> bool {
-        self.watcher.as_ref().is_some_and(|watcher| watcher.borrow().needs_activity())
+        self.quorum.is_some()
+            || self.watcher.as_ref().is_some_and(|watcher| watcher.borrow().needs_activity())
     }
 
     pub(super) fn note_activity(
@@ -57,6 +58,7 @@ impl Cluster<'_> {
     }
 
     pub(super) fn show_step(&mut self, at: Time, host: u32, action: Action<'_>) {
+        self.show_to_quorum(host, action);
         let Some(watcher) = &self.watcher else { return };
         let is_recovering =
             if self.recovery.has_served() { !self.recovery.is_over() } else { self.blueprint.has_clients() };

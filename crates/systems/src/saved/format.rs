@@ -135,7 +135,7 @@ fn write_fault(system: &System, SavedFault { fault, is_staggered, trigger }: &Sa
     });
     lines.extend(kind.has_amounts().then(|| format!("milliseconds = {}", list(&fault.amounts_ms))));
     lines.extend(kind.hits_datagrams().then(|| format!("percent = {}", fault.percent)));
-    let has_choices = matches!(kind, Kind::Corrupt | Kind::Truncate | Kind::SyncError);
+    let has_choices = matches!(kind, Kind::Corrupt | Kind::Truncate | Kind::SyncError | Kind::Quorum);
     lines.extend(has_choices.then(|| format!("seed = \"{}\"", fault.seed)));
     let flags =
         [("refuses", fault.cut == Cut::Reject), ("long", fault.is_long), ("staggered", *is_staggered)];
@@ -200,8 +200,11 @@ fn read_victims(system: &System, kind: Kind, targets: &[u32], item: Item<'_>) ->
     if let Some(&spared) = victims.iter().find(|host| !targets.contains(host)) {
         return Err(item.mistake(format!("the system does not allow this fault on {}", system.name(spared))));
     }
+    if kind == Kind::Quorum && victims.len() < targets.len() {
+        return Err(item.mistake("a quorum schedule has all servers that allow it as its victims"));
+    }
     let most = match kind {
-        Kind::ClockSkew => targets.len(),
+        Kind::ClockSkew | Kind::Quorum => targets.len(),
         _ if kind.destroys_data() || matches!(kind, Kind::Custom(_)) => 1,
         _ => system.victims_max,
     };

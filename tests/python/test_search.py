@@ -41,7 +41,7 @@ class Scripts(unittest.TestCase):
             ("kill", "expected `kill <id> [after <n>]`"),
             ("kill 0,1", "expected `kill"),
             ("kill 0 after", "expected `kill"),
-            ("await step 0 of 1 within 5", "expected `await <step n | a hold> of"),
+            ("await step 0 of 1 within 5", "expected `await <step n | a hold | answer word> of"),
             ("await step 1 of 1 within soon", "0 to 3600000 milliseconds"),
             ("disrupt 10 1", "expected `disrupt"),
             ("disrupt soon 1 reset", "0 to 3600000 milliseconds"),

@@ -20,6 +20,8 @@ REACTION_SECONDS = 0.5
 DELAYED_HOPS = 6
 # What each of the search's many reads may take, in a lab whose pause after a line is shorter.
 ANSWER_SECONDS = 2.0
+# A round of `quorum` that is answered at the last moment.
+ROUND_SECONDS = 35.0
 # For `ovid maelstrom test`: its default time limit, and the time for starting, healing, last reads and the checker.
 TIME_LIMIT = re.compile(r"--time-limit[ =](\d+(?:\.\d+)?)")
 CHALLENGE_SECONDS, RECOVERY_SECONDS = 60.0, 20.0
@@ -82,6 +84,8 @@ def _own_seconds(command: Command) -> float:
     fault = command.fault
     if fault is None:
         return command.seconds
+    if fault.rounds:
+        return fault.rounds.count * ROUND_SECONDS
     return (fault.disruption.milliseconds if fault.disruption else fault.limit_ms) / 1000
 
 

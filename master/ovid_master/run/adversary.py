@@ -1,4 +1,4 @@
-"""The commands that react to what the servers do: `disrupt`, `await` and `kill ID after N`.
+"""The commands that react to what the servers do: `disrupt`, `quorum`, `await` and `kill ID after N`.
 
 The adversary acts only through ordinary script lines, and only between the steps of virtual time. It records these
 lines, so a lab's model sees familiar events, and a script with them in place of `disrupt` gives the same run. A fault
@@ -17,6 +17,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 
 from ovid_master.run.grid import Grid
+from ovid_master.run.quorum import AWAIT_MARGIN_MS, Quorums
 from ovid_master.run.strikes import Cluster, Strikes, spread
 from ovid_master.script import faults
 from ovid_master.script.faults import Disruption, Fault
@@ -26,8 +27,6 @@ from ovid_master.script.script import SLEEP, Command, Mistake
 from ovid_master.system import clock
 from ovid_master.virtual_time.virtual_time import Activity
 
-# A recorded `await` allows this much more time than its step took.
-AWAIT_MARGIN_MS = 300
 # Each `disrupt` aims at a number of faults from this range.
 STRIKES = (1.2, 8.0)
 CHANCE_MAX = 0.5
@@ -62,6 +61,7 @@ class Adversary:
         # The time since the last of those lines, and each server's steps in it.
         self._waited_ms = 0.0
         self._steps: Counter[int] = Counter()
+        self._quorums = Quorums(grid, lab, self._do, self._record)
 
     def note(self, command: Command) -> None:
         """Remembers how each server was started, and the partition."""
@@ -75,19 +75,33 @@ class Adversary:
         if self._grid.network.virtual is None:
             raise Mistake(f"Invalid command: {command.text}", "it needs --virtual-time")
         self._grid.check_fault(fault, command.text)
+        if fault.answer:
+            self._await_answer(fault.ids()[0], fault.answer, fault.limit_ms / 1000)
+            return True
         if fault.kind == faults.AWAIT and not fault.after:
             self._await_hold(fault.ids()[0], fault.limit_ms / 1000)
             return True
-        if fault.disruption is None:
+        if fault.after:
             server, left = fault.ids()[0], iter(range(fault.after - 1, -1, -1))
             self._wait(fault.limit_ms / 1000, lambda activity: activity.server == server and not next(left))
             return fault.kind == faults.AWAIT or self._execute(f"{faults.KILL} {server}")
         self._lines, self._waited_ms, self._steps = [], 0.0, Counter()
         try:
+            if fault.rounds:
+                return self._quorums.run(command.text, fault.rounds, sorted(self._cluster().running))
+            assert fault.disruption is not None
             return self._disrupt(fault.disruption)
         finally:
             self._record_wait(None)
             self._grid.out.event("expanded", lines=self._lines)
+
+    def _await_answer(self, server: int, word: str, seconds: float) -> None:
+        heard: set[tuple[int, str]] = set()
+        self._grid.on_heard = lambda sender, line: heard.add((sender, line.partition(" ")[0]))
+        try:
+            self._grid.wait(lambda: (server, word) in heard, seconds)
+        finally:
+            self._grid.on_heard = None
 
     def _await_hold(self, server: int, seconds: float) -> None:
         virtual = self._grid.network.virtual
@@ -187,6 +201,9 @@ class Adversary:
         elif self._waited_ms:
             self._lines.append(f"{SLEEP} {self._waited_ms:.3f}".removesuffix(".000"))
         self._waited_ms, self._steps = 0.0, Counter()
+
+    def _record(self, line: str) -> None:
+        self._lines.append(line)
 
     def _do(self, line: str) -> bool:
         word, _, server = line.partition(" ")

@@ -93,6 +93,8 @@ class Grid:
         self.awaited_line = 0
         # What is done with a line of a server that answers no question.
         self.on_line: Callable[[Server, bytes], None] = self._complain
+        # Sees each line of each server, while it is set.
+        self.on_heard: Callable[[int, str], None] | None = None
         self.servers: dict[int, Server] = {}
         self.interrupted_by: int | None = None
         self._framing, self._allowance = framing, allowance
@@ -245,6 +247,8 @@ class Grid:
         if not self.network.has_relay:
             reason = f"`{fault.kind}` needs the relay: {self.network.why_no_relay}"
             raise Mistake(f"Invalid command: {text}", reason)
+        if fault.kind in (faults.PARK, faults.UNPARK) and not self.network.virtual:
+            raise Mistake(f"Invalid command: {text}", "it needs --virtual-time")
         if fault.kind in (faults.PAUSE, faults.RESUME, faults.KILL) and fault.ids()[0] not in self.servers:
             raise Mistake(f"Invalid pid: {fault.ids()[0]}", "this server is not running", fault.ids()[0])
 
@@ -336,6 +340,8 @@ class Grid:
         connection.receive()
         self._heard.add(server.id)
         for line in connection.heard:
+            if self.on_heard:
+                self.on_heard(server.id, decode(line))
             self.out.event(
                 "heard", line=self.awaited_line or self.out.line, server=server.id, text=decode(line)
             )

@@ -75,6 +75,7 @@ class EngineRelay:
         self._ports, self._engine = ports, engine
         self._links = Links()
         self._servers: set[int] = set()
+        self._has_parked = False
 
     def ask(self, request: dict[str, Any], descriptors: list[int]) -> object:
         """The answer that a relay would give."""
@@ -92,11 +93,14 @@ class EngineRelay:
             self._send_links()
         elif what != "fault":
             self._engine.tell(what, server)
-        elif (fault := faults.parse(request["words"])).kind == faults.RESET:
-            self._engine.tell("reset", 0, [ends for ends, link in links.items() if matches(fault, link)])
+        elif (fault := faults.parse(request["words"])).kind in (faults.RESET, faults.PARK, faults.UNPARK):
+            self._has_parked |= fault.kind == faults.PARK
+            self._engine.tell(fault.kind, 0, [ends for ends, link in links.items() if matches(fault, link)])
         else:
             self._links.apply(fault)
             self._send_links()
+            if fault.kind == faults.HEAL and self._has_parked:
+                self._engine.tell(faults.UNPARK, 0, list(links))
         return None
 
     def close(self) -> None:

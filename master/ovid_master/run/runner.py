@@ -11,7 +11,7 @@ from ovid_master.run.connection import Question
 from ovid_master.run.grid import Grid, Server
 from ovid_master.run.network import Network
 from ovid_master.run.readiness import Readiness, connects
-from ovid_master.script.faults import KILL, PREEMPT
+from ovid_master.script.faults import KILL, PREEMPT, QUORUM
 from ovid_master.script.lab_file import CRASH, START, LabFile
 from ovid_master.script.labs import Lab
 from ovid_master.script.script import EXIT, HURRIED, PACE, Command, Mistake, check, clean, doubt, parse
@@ -114,6 +114,9 @@ class BaseRun:
             if self.grid.network.virtual:
                 self.grid.network.virtual.preempt(*map(int, command.words))
             return True
+        if command.word == QUORUM and command.fault is not None and not self.is_hurried:
+            reason = f"`{PACE} {HURRIED}` must come before it, since its requests may stay unanswered"
+            raise Mistake(f"Invalid command: {command.text}", reason)
         if command.fault is not None and command.fault.is_reactive():
             return self._adversary.run(command, command.fault)
         self._adversary.note(command)

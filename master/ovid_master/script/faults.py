@@ -9,6 +9,9 @@ from dataclasses import dataclass
 PARTITION, RESET, PAUSE, DELAY, SPLIT, MERGE = "partition", "reset", "pause", "delay", "split", "merge"
 HEAL, RESUME, KILL, DISRUPT, AWAIT = "heal", "resume", "kill", "disrupt", "await"
 DROP, DUPLICATE = "drop", "duplicate"
+PARK, UNPARK, QUORUM = "park", "unpark", "quorum"
+# In the request of a quorum schedule, this stands for a new number.
+NUMBER_MARK = "#"
 # Every machine preempts threads, so this command is in no fault model, and the history does not show it.
 PREEMPT = "preempt"
 PREEMPT_USAGE = "preempt <milliseconds> <seed> [<count>]"
@@ -19,7 +22,9 @@ KINDS = (PARTITION, RESET, PAUSE, DELAY, SPLIT, MERGE)
 # faults of datagrams too, because solutions may otherwise rely on UDP as it is on loopback.
 ALL_KINDS = (*KINDS, KILL, DROP, DUPLICATE)
 # The faults that last until `heal`.
-LASTING = (PARTITION, DELAY, SPLIT, MERGE, DROP, DUPLICATE)
+LASTING = (PARTITION, DELAY, SPLIT, MERGE, DROP, DUPLICATE, PARK)
+# The faults of a lab's model that these commands consist of. Their delays have no upper bound.
+PARTS = {PARK: (DELAY,), QUORUM: (PARTITION, DELAY, PAUSE)}
 # When `disrupt` strikes: mostly after rare messages, equally after all messages, or at random times.
 RARE, UNIFORM, BLIND = "rare", "uniform", "blind"
 STRATEGIES = (RARE, UNIFORM, BLIND)
@@ -30,7 +35,9 @@ COMMANDS = {
     MERGE: ("merge <from> <to>", "collect writes and deliver them together"),
     DROP: ("drop <from> <to> <percent>", "lose this share of the UDP datagrams"),
     DUPLICATE: ("duplicate <from> <to> <percent>", "deliver this share of the UDP datagrams twice"),
-    HEAL: ("heal", "end all partitions, delays, splits, merges, drops and duplications"),
+    PARK: ("park <from> <to>", "delay one direction until `unpark`"),
+    UNPARK: ("unpark <from> <to>", "deliver the parked data, and let later data pass"),
+    HEAL: ("heal", "end all partitions, delays, parking, splits, merges, drops and duplications"),
     RESET: ("reset <ids> <ids>", "reset the open connections between the servers"),
     PAUSE: ("pause <id>", "freeze a server (SIGSTOP)"),
     RESUME: ("resume <id>", "resume a paused server (SIGCONT)"),
@@ -43,8 +50,12 @@ COMMANDS = {
         "inject faults, such as `partition,reset`, in reaction to the servers' messages",
     ),
     AWAIT: (
-        "await <step n | a hold> of <id> within <milliseconds>",
-        "wait for a server's n-th message or disk access, or a held thread, so that the next line meets it",
+        "await <step n | a hold | answer word> of <id> within <milliseconds>",
+        "wait for a server's n-th message or disk access, a held thread or an answer, to time the next line",
+    ),
+    QUORUM: (
+        "quorum <rounds> <seed> <request>; <read>",
+        "let one bare majority after the other work on a request, in which # is a new number",
     ),
 }
 AWAIT_ID_PLACE = 4
@@ -70,6 +81,16 @@ class Disruption:
 
 
 @dataclass(frozen=True)
+class Rounds:
+    """The arguments of `quorum`. The request and the read are commands without a server's id."""
+
+    count: int
+    seed: int
+    request: str
+    read: str
+
+
+@dataclass(frozen=True)
 class Fault:
     """One fault command."""
 
@@ -81,10 +102,12 @@ class Fault:
     disruption: Disruption | None = None
     limit_ms: float = 0.0  # how long to wait for those events
     percent: int = 0  # the share of the datagrams that `drop` or `duplicate` hits
+    rounds: Rounds | None = None
+    answer: str = ""  # the first word of the line that `await answer` waits for
 
     def is_reactive(self) -> bool:
         """Whether it depends on what the servers do."""
-        return self.kind in (DISRUPT, AWAIT) or self.after > 0
+        return self.kind in (DISRUPT, AWAIT, QUORUM) or self.after > 0
 
     def ids(self) -> list[int]:
         """All servers that the command names."""
@@ -102,11 +125,11 @@ class FaultModel:
 
     def objection(self, fault: Fault) -> str | None:
         """Why the fault is outside this model, or None if it is inside."""
-        for kind in fault.disruption.kinds if fault.disruption else [fault.kind]:
+        for kind in fault.disruption.kinds if fault.disruption else PARTS.get(fault.kind, [fault.kind]):
             if kind in ALL_KINDS and kind not in self.allowed:
                 allowed = ", ".join(self.allowed) or "crashes only"
                 return f"`{kind}` is outside this lab's fault model ({allowed})"
-        if fault.delay_ms > self.delay_ms_max:
+        if (math.inf if fault.kind in PARTS else fault.delay_ms) > self.delay_ms_max:
             return f"this lab's fault model allows delays of at most {self.delay_ms_max:g} ms"
         return None
 
@@ -115,8 +138,8 @@ def parse(words: list[str]) -> Fault:
     """Parses a line whose first word is in COMMANDS."""
     kind, *arguments = words
     form = COMMANDS[kind][0]
-    if kind in (KILL, DISRUPT, AWAIT):
-        fault = {KILL: _kill, DISRUPT: _disrupt, AWAIT: _await}[kind](arguments)
+    if parser := {KILL: _kill, DISRUPT: _disrupt, AWAIT: _await, QUORUM: _quorum}.get(kind):
+        fault = parser(arguments)
         if fault is None:
             raise FaultError(f"expected `{form}`")
         return fault
@@ -148,11 +171,21 @@ def _kill(arguments: list[str]) -> Fault | None:
 
 def _await(arguments: list[str]) -> Fault | None:
     found = re.fullmatch(
-        rf"(?:step ({ID.pattern})|a hold) of ({ID.pattern}) within (\S+)", " ".join(arguments)
+        rf"(?:step ({ID.pattern})|a hold|answer (\S+)) of ({ID.pattern}) within (\S+)", " ".join(arguments)
     )
     if found is None or (found[1] and not int(found[1])):
         return None
-    return Fault(AWAIT, ((int(found[2]),),), after=int(found[1] or 0), limit_ms=_milliseconds(found[3]))
+    steps, answer, server, limit = found.groups("")
+    return Fault(
+        AWAIT, ((int(server),),), after=int(steps or 0), limit_ms=_milliseconds(limit), answer=answer
+    )
+
+
+def _quorum(arguments: list[str]) -> Fault | None:
+    found = re.fullmatch(rf"({ID.pattern}) ({ID.pattern}) ([^;]*[^; ]) ?; ?([^;]+)", " ".join(arguments))
+    if found is None:
+        return None
+    return Fault(QUORUM, rounds=Rounds(int(found[1]), int(found[2]), found[3], found[4]))
 
 
 def _disrupt(arguments: list[str]) -> Fault | None:

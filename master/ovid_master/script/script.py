@@ -86,7 +86,10 @@ def _parse(number: int, line: bytes, lab: Lab | LabFile) -> Command:
     # In a lab without ids, its own verb of the same name has priority.
     is_own_verb = not lab.has_ids and words[0] in lab.verbs
     if words[0] in faults.COMMANDS and not is_own_verb:
-        return Command(number, text, words[0], fault=fault_of(text))
+        fault = fault_of(text)
+        if fault.rounds:
+            _check_rounds(text, fault.rounds, lab)
+        return Command(number, text, words[0], fault=fault)
     invalid = f"Invalid command: {text}"
     if words[0] == PACE and not is_own_verb:
         if words[1:] not in ([HURRIED], [NORMAL]):
@@ -123,6 +126,26 @@ def _parse(number: int, line: bytes, lab: Lab | LabFile) -> Command:
     target = LEADER_ID if server is None else server
     command = Command(number, text, verb.name, target, verb, to_send, words=tuple(words[1:]))
     return _start(command, command.values(verb), lab) if verb.does == START else command
+
+
+def verb_of(template: str, lab: Lab | LabFile) -> LabVerb | None:
+    """The verb of a quorum schedule's request or read."""
+    return _parse(0, encode(f"0 {template.replace(faults.NUMBER_MARK, '0')}"), lab).verb
+
+
+def _check_rounds(text: str, rounds: faults.Rounds, lab: Lab | LabFile) -> None:
+    invalid = f"Invalid command: {text}"
+    if not isinstance(lab, LabFile) or not lab.has_ids:
+        raise Mistake(invalid, f"`{faults.QUORUM}` needs a lab folder whose lines begin with a server's id")
+    try:
+        request, read = verb_of(rounds.request, lab), verb_of(rounds.read, lab)
+    except Mistake as mistake:
+        raise Mistake(invalid, mistake.reason) from None
+    if not all(verb and verb.does == lab_file.SEND and verb.answer for verb in (request, read)):
+        raise Mistake(invalid, "the request and the read must be verbs that a server answers")
+    if request and request.wait != lab_file.NOT_AT_ALL:
+        reason = f'a request may stay unanswered, so the verb `{request.name}` needs "wait": "no" in lab.json'
+        raise Mistake(invalid, reason)
 
 
 def _may_name_leader(verb: LabVerb, lab: LabFile) -> bool:

@@ -14,7 +14,7 @@ from ovid_master.system import console, groups, linux, own_program, process
 from ovid_master.system.traced_host import KILL_SECONDS, Unavailable
 
 # A server notices these only when time passes.
-QUIET_REQUESTS = ("command", "send", "receive", "links", "reset", "pause")
+QUIET_REQUESTS = ("command", "send", "receive", "links", "reset", "park", "unpark", "pause")
 ENCODER, DECODER = json.JSONEncoder(ensure_ascii=False, check_circular=False), json.JSONDecoder()
 
 

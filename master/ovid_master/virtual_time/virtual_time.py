@@ -84,6 +84,8 @@ class VirtualTime(Clock):
         self.is_preempted = False
         self.holds_max: int | None = None
         self.is_hold_awaited = False
+        # The server whose step has ended a wait of the quorum schedule, and its number of steps in that wait.
+        self.quorum_step: tuple[int, int] | None = None
         # Whether a power loss takes all that it can.
         self.is_loss_total = False
         self._is_interrupted = False
@@ -180,6 +182,8 @@ class VirtualTime(Clock):
             process.take_output(name, value.encode("latin-1"))
         elif name == "activity" and self.watcher is not None:
             self._is_interrupted |= self.watcher(Activity(server, *value))
+        elif name == "quorum_step":
+            self.quorum_step, self._is_interrupted = (server, value), True
         elif name == "held":
             self.is_hold_awaited, self._is_interrupted = False, True
         elif name == report.POWER_LOSS:

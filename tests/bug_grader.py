@@ -3,7 +3,7 @@
 The scripts and the verdicts are those of `ovid grade`. Only the order differs: a script that has exposed the bug
 comes first, even if it belongs to a test's search. That makes ten seeds about as cheap as one whole grade.
 
-usage: bug_grader.py '{"seeds": [...], "hints": [...], "misses": ALLOWED}' GRADER_OPTION...
+usage: bug_grader.py '{"seeds": [...], "hints": [...], "misses": ALLOWED, "command": ""}' GRADER_OPTION...
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Reordered(Runner):
         hits, misses = Counter(dict.fromkeys(plan["hints"], 0)), 0
         for seed in plan["seeds"]:
             self._trouble = ""
-            scripts = self._scripts(cases, seed)
+            scripts = self._scripts(cases, seed, plan["command"])
             order = dict.fromkeys([*(name for name, _ in hits.most_common() if name in scripts), *scripts])
             failed = next((name for name in order if scripts[name]()), None)
             hits.update([failed] if failed else [])
@@ -60,8 +60,8 @@ class Reordered(Runner):
     def results(self, cases: list[Case]) -> list[Result]:
         return []
 
-    def _scripts(self, cases: list[Case], seed: int) -> Scripts:
-        """The short scripts come first, because they find the most."""
+    def _scripts(self, cases: list[Case], seed: int, command: str) -> Scripts:
+        """The short scripts come first, because they find the most. A command keeps only the scripts with it."""
         tester, settings = self.tester, replace(self.settings, seed=seed, search_scripts=search.SCRIPTS)
         own: Scripts = {}
         short: Scripts = {}
@@ -73,8 +73,9 @@ class Reordered(Runner):
                 passed = cache(partial(tester.attempt_in_search, case, False))
                 for number, trial in enumerate(search.plan(settings, lab, case)[0], 1):
                     group = short if number > search.SCRIPTS else long
-                    group[f"{case.name}#{number}"] = partial(breaks_promise, tester, trial, passed)
-        return {**short, **own, **long}
+                    if not command or f"\n{command} " in trial.script:
+                        group[f"{case.name}#{number}"] = partial(breaks_promise, tester, trial, passed)
+        return {**short, **({} if command else own), **long}
 
     def _is_wrong(self, case: Case) -> bool:
         result = self.grade(case)

@@ -24,6 +24,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import ClassVar
 from urllib.parse import quote, unquote
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "grading"))
@@ -105,6 +106,8 @@ class WrongSolution(Bug):
     lab: str
     submission: Path
     description: str = ""
+    # If it is set, only the search's scripts with this command run.
+    command: ClassVar[str] = ""
 
     def prepare(self, folder: Path) -> None:
         tests_of(self.lab)
@@ -118,7 +121,9 @@ class WrongSolution(Bug):
             challenges = tuple(test.partition("/")[0] + "/" for test in named)
             tests = [test for test in tests if test.startswith(challenges)]
         misses = len(seeds) - self.required(len(seeds))
-        plan = json.dumps({"seeds": list(seeds), "hints": [*hints, *named], "misses": misses})
+        plan = json.dumps(
+            {"seeds": list(seeds), "hints": [*hints, *named], "misses": misses, "command": self.command}
+        )
         words = [sys.executable, bug_grader.__file__, plan, "--lab", self.lab, str(self.submission)]
         with tempfile.TemporaryDirectory(prefix="ovid-bug-") as folder:
             yield from outcomes([*words, "--failures", folder, *(f"-k={test}" for test in tests)])
@@ -316,6 +321,9 @@ def main() -> None:
     parser.add_argument(
         "--record", action="store_true", help="only save what has caught them in tests/bugs.json"
     )
+    parser.add_argument(
+        "--only-with", default="", metavar="COMMAND", help="run only the search's scripts with this command"
+    )
     parser.add_argument("--list", action="store_true", help="only print the names")
     parser.add_argument(
         "--submission",
@@ -329,6 +337,7 @@ def main() -> None:
     options = parser.parse_args()
     ovid = shutil.which(options.ovid) or parser.error(f"{options.ovid} is not a program")
     os.environ["OVID_BIN"] = os.path.abspath(ovid)
+    WrongSolution.command = options.only_with
     bugs: list[Bug] = []
     for lab, folder in options.submission:
         bugs += patched(folder, lab, Path(folder)) or [BuiltSolution(folder, lab, Path(folder))]

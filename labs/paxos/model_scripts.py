@@ -26,11 +26,9 @@ def explore(rng: random.Random) -> list[str]:
     def stream() -> list[str]:
         return script.explore(fast_share=0.8)
 
-    def walk() -> list[str]:
-        return script.walk(restart_share=0.15)
-
-    usual = [walk, stream, script.load, walk, script.crash_points, script.takeovers, walk]
-    return choose_kind(rng, [*usual, script.echoes, *usual, stream, script.load, script.contests])()
+    quorums = script.quorums
+    usual = [quorums, stream, script.load, *[quorums] * 4]
+    return choose_kind(rng, [*usual, script.echoes, *usual, quorums, quorums, script.contests])()
 
 
 class PaxosScript(Script):

@@ -23,12 +23,9 @@ def explore(rng: random.Random) -> list[str]:
     def stream() -> list[str]:
         return script.explore(fast_share=0.1)
 
-    def walk() -> list[str]:
-        return script.walk(rounds=20, has_minority=True, restart_share=0.6)
-
-    usual, race = [script.race, stream, script.load, script.takeovers, walk], script.race
-    kinds = [*usual, race, script.crash_points, script.echoes, *usual, race, walk, stream, script.load, race]
-    return choose_kind(rng, kinds)()
+    quorums = script.quorums
+    usual = [script.race, stream, script.load, *[quorums] * 4]
+    return choose_kind(rng, [*usual, script.echoes, *usual, script.race, quorums, quorums])()
 
 
 class RaftEpisodes(ChatLogEpisodes):

@@ -10,8 +10,9 @@ write what students receive.
 
 The search (`judge/search.py`) runs more scripts for each generated test. Their `disrupt` lines hand control to the
 master's adversary, which sees each step's messages while they are still on the wire, and injects faults as ordinary
-script lines. `lab/ranges.py` spreads the scripts over the lab's ranges and crash points. A failure is shrunk in turns
-by `smaller.py`, which tries its parts with other seeds, and by delta debugging in `shrink.py`.
+script lines. So do their `quorum` lines. `lab/ranges.py` spreads the scripts over the lab's ranges and crash points. A
+failure is shrunk in turns by `smaller.py`, which tries its parts with other seeds, and by delta debugging in
+`shrink.py`. `rounds.py` tells the failure of a quorum schedule in words.
 
 While a submission's runs pass, `judge/sessions.py` sends them to a long-lived sandbox (`sandbox/session.py`). It
 forks a master for each script, and lends all of them one engine. The engine keeps a `Journal` for each way of

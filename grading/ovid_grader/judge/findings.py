@@ -21,7 +21,7 @@ SANITIZER, SLOWED = "sanitizer", "slowed"
 PASSED_ON_LINUX = "passed_on_linux"
 # Help with debugging.
 STANDARD_ERROR, NOTE, SHRUNK, SAVED, TRACE, REPEAT = "stderr", "note", "shrunk", "saved", "trace", "repeat"
-STANDARD_OUTPUT, BREAKPOINT = "stdout", "breakpoint"
+STANDARD_OUTPUT, BREAKPOINT, ROUNDS = "stdout", "breakpoint", "rounds"
 # A check that one test did not get.
 REAL_TIME, UNSEARCHED, ENDED_EARLY = "real_time", "unsearched", "ended_early"
 # Caveats about a whole run.

@@ -14,6 +14,7 @@ from ovid_grader.judge import (
     power_loss,
     published,
     replay,
+    rounds,
     search,
     silence,
     verdict,
@@ -171,7 +172,8 @@ class ScriptTester(Tester):
             return Attempt.unavailable("this test injects faults, but the relay is unavailable")
         limits = replace(self.settings.limits, seconds=limit_seconds or self._limit_seconds(case))
         # The master looks for deadlocks in a traced run, even if only the model sees a failure.
-        traces_to = self.new_trace_folder(logs_calls or holds.has_holds(case)) if is_traced else None
+        needs_trace = logs_calls or holds.has_holds(case) or rounds.has_rounds(case.script)
+        traces_to = self.new_trace_folder(needs_trace) if is_traced else None
         with self._ports(case, relay) as held:
             if held:
                 return Attempt.unavailable(f"port {held[0]} is in use by {ports.holder(held[0])}")
@@ -202,6 +204,9 @@ class ScriptTester(Tester):
             blame = Blame.LAB if lab_model.is_promises_only(case) else Blame.NOBODY
             attempt.correct = False
             attempt.findings.append(Finding(FAULT_MODEL, f"note: script line {line}: {text}", blame, line))
+        if attempt.violation and traces_to and not settings.hide_expected:
+            place = 1 + next(at for at, each in enumerate(attempt.findings) if each.kind == BROKEN_PROMISE)
+            attempt.findings[place:place] = rounds.tell(attempt.violation, traces_to)
         attempt.published = published.check(settings.model, traces_to)
         attempt.findings += attempt.published.findings if attempt.published else []
         attempt.traces, attempt.is_hurried = traces_to, pace != LAB_PACE

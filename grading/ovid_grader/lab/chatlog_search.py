@@ -1,6 +1,6 @@
 """The kinds of scripts that the search runs against a replicated chat log.
 
-Each takes a situation from the safety proofs of majority protocols, and repeats it with random roles and timing. None
+`quorums`, `explore` and `load` know no protocol. `race` and `echoes` set up situations that those seldom reach. None
 depends on a design, such as which server leads.
 """
 
@@ -18,23 +18,23 @@ FAULT_MS = Range("milliseconds that an outage lasts after the last message", 0, 
 RANGES = (SERVERS, MESSAGES, WORD_BYTES, GAP_MS, FAULT_MS)
 # The master waits for acknowledgements after so many messages, and the gaps of a script add up to at most this.
 WINDOW, GAPS_MS_MAX = 20, 20_000
-# Of a server's messages and disk accesses after a new message, those after which it is killed.
-CRASH_STEPS = range(1, 9)
-# The same for a server that helps to choose a new leader.
-TAKEOVER_STEPS = range(1, 15)
 # For `explore`: the number of rounds and of messages, and the range of a round's milliseconds.
 SLOW, FAST = (50, 40, (300, 1300)), (120, 120, (20, 200))
 READ_ROUNDS = 50
-WALK_ROUNDS, WALK_DELAY_MS = 30, 10
+# A delay that keeps the last messages in flight when a client gets its answer.
+WALK_DELAY_MS = 10
 # The rounds for three servers, the longest delay of a round, and the time between its messages.
 RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = 18, (60, 200, 400), (200, 500)
-LATE_VOTE_MS = (300, 900)
 # The rounds of `echoes`, and the delay of the old replies.
 ECHO_ROUNDS, ECHO_MS = 3, 5000
 # The rounds of `_canvass`, and how long a candidate meets each voter.
 CANVASS_ROUNDS, CANVASS_MS = 9, (900, 1600)
-# In a walk, the chance of each preferred choice, and that of the return of an earlier leader.
-USUALLY, STALE_SHARE = 0.85, 0.3
+# The chance of a preferred choice.
+USUALLY = 0.85
+# An even number of servers shows mistakes in the size of a majority.
+QUORUM_SIZES = (3, 5, 3, 4, 3, 5, 3, 5)
+# A quorum schedule's rounds times the size of its majorities, and a generous mean of its messages.
+QUORUM_TURNS, MESSAGES_PER_ROUND = 240, 2
 SIZES = (5, 3, 4, 3, 5, 3)
 # Deep bugs take several partitions in a row, which other faults only get in the way of. So half of the scripts have
 # no others, and the rest has each with this chance.
@@ -70,62 +70,13 @@ class SearchScript(Steps):
                 self._black_out()
         return self._settle()
 
-    def walk(
-        self, rounds: int = WALK_ROUNDS, has_minority: bool = False, restart_share: float = 0.0
-    ) -> list[str]:
-        """Each message commits in another bare majority.
-
-        The next majority either replaces one member or keeps only one, and no other server learns of a decision
-        before the majority changes. Safety then rests on single acceptors, as in the protocols' proofs. That is
-        mostly the newest member, which has missed the election, and it restarts in `restart_share` of the cases.
-        With `has_minority`, servers that leave together can reach each other, and get messages too.
-        """
-        rng = self._rng
-        self._begin(5)
-        members = rng.sample(self.servers, 3)
-        proposer, stale, keeps_one = members[0], set[int](), False
-        outside = [self._others(members)]
-        for _ in range(rounds):
-            outside = outside if has_minority else [[server] for server in self._others(members)]
-            self._add("heal")
-            if returning := sorted(stale.intersection(members)):
-                # Their outdated proposals get the first chance.
-                self._partition(
-                    {members[0], *returning}, *([it] for it in self._others([members[0], *returning]))
-                )
-                for server in returning * rng.randint(1, 3):
-                    self._send(server)
-                self._sleep(100, 300)
-            stale.difference_update(members)
-            self._partition(members, *outside)
-            for server in self._others(members) if has_minority else []:
-                self._send(server)
-            self._add(f"delay {proposer} * {WALK_DELAY_MS}")
-            self.commit(proposer)
-            self._partition(*([server] for server in self.servers))
-            self._add("reset * *")
-            self._read([proposer])
-            keeps_one = keeps_one != (rng.random() < USUALLY)
-            others, followers = self._others(members), [each for each in members if each != proposer]
-            if keeps_one:
-                kept = [self._usually(followers[-1:], members)]
-                members, outside = [*kept, *rng.sample(others, 2)], [self._others([*kept, *others])]
-            else:
-                leaving = self._usually(followers, members)
-                returns = rng.random() < STALE_SHARE
-                joining = rng.choice([each for each in others if (each in stale) == returns] or others)
-                members = [*(each for each in members if each != leaving), joining]
-                outside = [[each] for each in self._others(members)]
-            # A server that has returned has replaced some of its entries, which is easy to forget on disk.
-            if keeps_one and (members[0] in returning or rng.random() < restart_share):
-                self._restart(members[0])
-            if proposer not in members:
-                # It keeps proposing with an outdated view.
-                stale.add(proposer)
-                for _ in range(rng.randint(1, 3)):
-                    self._send(proposer)
-                proposer = self._usually(members[:1], members)
-        return self._settle()
+    def quorums(self, count: int | None = None) -> list[str]:
+        """A quorum schedule among so many servers. By default, the scripts of a grade take turns."""
+        self._begin(count or sweep(self._rng, QUORUM_SIZES, 1)[0])
+        rounds = QUORUM_TURNS // self._majority
+        self._add(f"quorum {rounds} {self._rng.randrange(10**6)} msg # m#x; get chatLog", "pace normal")
+        self._check_recovery(RECOVERY_MS * rounds * MESSAGES_PER_ROUND // CATCH_UP_ENTRIES)
+        return self.lines
 
     def echoes(self) -> list[str]:
         """Servers get support that is out of date.
@@ -195,58 +146,6 @@ class SearchScript(Steps):
         self.start(away if is_crash else [])
         return self._settle(may_be_lost=False)
 
-    def crash_points(self) -> list[str]:
-        """Kills a server at each step of committing a message.
-
-        The message needs both members of a bare majority. After the kill, only the victim's disk can tell the third
-        server about it.
-        """
-        rng = self._rng
-        self._begin(3)
-        members = rng.sample(self.servers, 2)
-        points = [(role, step) for step in CRASH_STEPS for role in (0, 1)]
-        for role, step in sweep(rng, points, len(points)):
-            sender, victim, (outsider,) = members[0], members[role], self._others(members)
-            self._partition(members, [outsider])
-            self.commit(sender)
-            self._add("sleep 5")
-            self._send(sender)
-            self._add(f"kill {victim} after {step}", "sleep 20")
-            self._partition(*([server] for server in self.servers))
-            self._add("reset * *")
-            self._read(self._others([victim, outsider]))
-            self.start([victim])
-            members = rng.sample([victim, outsider], 2)
-            self._partition(members, self._others(members))
-            self.commit(outsider)
-            self._read([outsider])
-        return self._settle()
-
-    def takeovers(self) -> list[str]:
-        """Interrupts a change of leader at each of its steps.
-
-        A server is cut off with a message, and the other two begin to go on without it. After the interruption, it
-        gets its message committed with one of them, and then the other one has to agree.
-        """
-        rng = self._rng
-        self._begin(3)
-        self._add(f"delay * * {WALK_DELAY_MS}")
-        old, new, third = rng.sample(self.servers, 3)
-        for step in sweep(rng, TAKEOVER_STEPS, len(TAKEOVER_STEPS)):
-            # After two majorities with only this server in common, it is the one that leads.
-            for partner in (third, new):
-                self._meet(old, partner)
-                self.commit(old)
-                self._read([old])
-            self._meet(new, third)
-            stranded = self._send(old)
-            self._add(f"await step {step} of {third} within {HELD_MS}")
-            self._meet(old, third)
-            self._await([stranded])
-            self._read([old])
-            old, new = new, old
-        return self._settle()
-
     def race(self) -> list[str]:
         """Rivals stand for election, again and again.
 
@@ -258,10 +157,7 @@ class SearchScript(Steps):
         for number in range(RACE_ROUNDS * 3 // len(self.servers)):
             pivot, *others = rng.sample(self.servers, len(self.servers))
             self._add("heal")
-            if number % 3 == 0:
-                self._unseat(pivot, others)
-            else:
-                self._expire(pivot, others, number % 3 == 1)
+            self._expire(pivot, others, number % 2 == 0)
             for _ in range(4):
                 self._sleep(*RACE_STEP_MS)
                 # If there are two leaders, each now appends a different entry.
@@ -323,21 +219,6 @@ class SearchScript(Steps):
         for server in [] if is_pivotal else self.servers:
             self._send_alike(server)
 
-    def _unseat(self, pivot: int, others: list[int]) -> None:
-        """The pivot leads and restarts. Its votes then arrive late, and it may restart again in the election."""
-        rng = self._rng
-        for side in (others[::2], others[1::2]):
-            self._meet(pivot, *side)
-            self.commit(pivot)
-        self._partition(others[::2], others[1::2])
-        self._sleep(250, 350)
-        self._restart(pivot)
-        self._add(f"delay {pivot} * {rng.randint(*LATE_VOTE_MS)}")
-        if rng.random() < 0.6:
-            self._add(f"await step {rng.choice(CRASH_STEPS)} of {pivot} within {HELD_MS}")
-            self._restart(pivot)
-        self._sleep(*LATE_VOTE_MS)
-
     def _begin(self, count: int) -> None:
         """Starts so many servers."""
         self.servers, self._majority = list(range(count)), count // 2 + 1
@@ -348,13 +229,6 @@ class SearchScript(Steps):
         """Lets only these servers communicate, and drops what is in flight."""
         self._partition(members, self._others(list(members)))
         self._add("reset * *")
-
-    def _usually(self, preferred: list[int], possible: list[int]) -> int:
-        return self._rng.choice(preferred if preferred and self._rng.random() < USUALLY else possible)
-
-    def _restart(self, server: int) -> None:
-        self._add("sleep 5", f"kill {server}")  # It answers the last read first.
-        self.start([server])
 
     def _settle(self, may_be_lost: bool = True) -> list[str]:
         self._add("heal")

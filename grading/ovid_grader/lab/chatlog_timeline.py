@@ -5,6 +5,7 @@ The models of the Paxos and Raft labs share this module, `chatlog_promises` and 
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -27,6 +28,7 @@ class Conditions:
     delay_seconds: float = 0.0
     # When the disturbance is over, including data that a removed delay may still hold.
     since: float = 0.0
+    parked: frozenset[tuple[int, int]] = frozenset()
 
     def are_linked(self, one: int, other: int) -> bool:
         named = [group for group in self.groups if one in group or other in group]
@@ -37,8 +39,8 @@ class Conditions:
         return frozenset(other for other in self.running if self.are_linked(server, other))
 
     def is_orderly(self) -> bool:
-        """Whether no server is paused and the running servers form groups without a bridge between them."""
-        return not self.paused and all(
+        """Whether nothing is paused or parked, and the running servers form groups without a bridge."""
+        return not (self.paused or self.parked) and all(
             self.neighbors(one) == self.neighbors(other)
             for one in self.running
             for other in self.neighbors(one)
@@ -95,6 +97,8 @@ class Timeline:
         self.ended_at = 0.0
         self.last = Event(END, 0.0, 0)
         self._latest: dict[int, Life] = {}
+        # When each of the conditions after the first has begun.
+        self._disturbed_at: list[float] = []
         for event in history.events:
             self.last, self.ended_at = event, event.at
             if event.kind == END:
@@ -116,31 +120,34 @@ class Timeline:
         ][-1]
 
     def conditions_at(self, at: float) -> Conditions:
-        return [each for each in self.conditions if each.cause is None or each.cause.at <= at][-1]
+        return self.conditions[bisect_right(self._disturbed_at, at)]
 
     def reach(self, message: Message, until: Event) -> set[int]:
         """An upper bound for the servers that can have known of the message when `until` was heard."""
         # A fault command takes effect slightly before it is recorded, so the current line's counts too.
-        end = max(
-            [until.at]
-            + [
-                each.cause.at
-                for each in self.conditions
-                if each.cause and each.cause.kind == FAULT and each.cause.line == until.line
-            ]
-        )
+        causes = (each.cause for each in self.conditions[bisect_right(self._disturbed_at, until.at) + 1 :])
+        fault = next((each for each in causes if each and each.kind == FAULT), until)
+        end = fault.at if fault.line == until.line else until.at
         sends = [send for send in message.sends if send.at <= end]
         if not sends:
             return set()
         # Data may outlive its sender, so a server that knew the message remains a source.
         reached = {send.server for send in sends}
-        later = [each for each in self.conditions if each.cause and sends[0].at <= each.cause.at <= end]
+        first, last = bisect_left(self._disturbed_at, sends[0].at), bisect_right(self._disturbed_at, end)
         # A paused server finds the message in its socket when it resumes, even if it is cut off by then.
         delivered: set[int] = set()
-        for conditions in [self.conditions_at(sends[0].at), *later]:
-            for _ in range(len(conditions.running) + 1):
-                delivered |= {other for one in reached for other in conditions.neighbors(one)}
-                reached |= delivered - conditions.paused
+        # A parked link delivers it in spite of a later cut, and perhaps to a server that has restarted meanwhile.
+        waiting: set[tuple[int, int]] = set()
+        for conditions in [self.conditions_at(sends[0].at), *self.conditions[first + 1 : last + 1]]:
+            delivered |= {receiver for _, receiver in waiting - conditions.parked}
+            count = 0
+            while count < len(reached := reached | (delivered - conditions.paused)):
+                count = len(reached)
+                links = {(one, other) for one in reached for other in conditions.neighbors(one)}
+                delivered |= {receiver for _, receiver in links - conditions.parked}
+            waiting |= {
+                link for link in conditions.parked if link[0] in reached and conditions.are_linked(*link)
+            }
             if len(reached) >= self.n:
                 break
         return reached
@@ -192,9 +199,13 @@ class Timeline:
         if verb == "partition":
             now = replace(now, groups=tuple(_ids(group.split(",")) for group in arguments))
         elif verb == "heal":
-            now = replace(
-                now, groups=(), delay_seconds=0.0, since=max(now.since, event.at + now.delay_seconds)
-            )
+            since = max(now.since, event.at + now.delay_seconds)
+            now = replace(now, groups=(), delay_seconds=0.0, since=since, parked=frozenset())
+        elif verb in ("park", "unpark"):
+            everyone = range(max(self.sizes, default=0))
+            senders, receivers = (everyone if each == "*" else _ids(each.split(",")) for each in arguments)
+            links = {(one, other) for one in senders for other in receivers if one != other}
+            now = replace(now, parked=now.parked | links if verb == "park" else now.parked - links)
         elif verb == "delay":
             now = replace(now, delay_seconds=max(now.delay_seconds, float(arguments[-1]) / 1000))
         elif verb == "pause":
@@ -206,6 +217,7 @@ class Timeline:
         self._disturb(event, now)
 
     def _disturb(self, cause: Event, conditions: Conditions) -> None:
+        self._disturbed_at.append(cause.at)
         self.conditions.append(replace(conditions, cause=cause, since=max(conditions.since, cause.at)))
 
     def _running(self) -> frozenset[int]:

@@ -214,9 +214,7 @@ def _overdue_under(run: Timeline, request: Event, until: float) -> Iterator[Cond
     """The conditions that lasted for the whole deadline while a running server owed its answer."""
     if until < request.at + ANSWER_SECONDS:
         return
-    # A request, a kill and a restart can share one instant, so the script's lines break the tie.
-    lives = [life for life in run.lives if (life.start.at, life.start.line) <= (request.at, request.line)]
-    death = [life for life in lives if life.start.server == request.server][-1].death
+    death = run.life_of(request).death
     ends = [*(each.cause.at for each in run.conditions if each.cause), until]
     for conditions, end in zip(run.conditions, ends):
         seconds = min(end, until, death.at if death else end) - max(request.at, conditions.since)

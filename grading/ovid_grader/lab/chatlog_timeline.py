@@ -97,6 +97,8 @@ class Timeline:
         self.ended_at = 0.0
         self.last = Event(END, 0.0, 0)
         self._latest: dict[int, Life] = {}
+        # A request, a kill and a restart can share one instant and one line, so only their order tells.
+        self._lives_by_event: dict[Event, Life] = {}
         # When each of the conditions after the first has begun.
         self._disturbed_at: list[float] = []
         for event in history.events:
@@ -115,6 +117,8 @@ class Timeline:
 
     def life_of(self, event: Event) -> Life:
         """The process that received or sent the line."""
+        if life := self._lives_by_event.get(event):
+            return life
         return [
             life for life in self.lives if life.start.server == event.server and life.start.at <= event.at
         ][-1]
@@ -164,6 +168,7 @@ class Timeline:
         life = self._latest.get(event.server)
         if life is None:
             return
+        self._lives_by_event.setdefault(event, life)
         if event.kind == READY:
             life.is_ready = True
         elif event.kind == DIED and life.death is None:

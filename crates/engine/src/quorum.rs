@@ -92,8 +92,7 @@ pub struct Schedule {
     /// The majority of the current round, the driver first.
     members: Vec<u32>,
     paused: SortedSet<u32>,
-    /// The step that ends the current wait, if any does.
-    countdown: Option<Countdown>,
+    countdown: Countdown,
     outcome: Option<Outcome>,
     moves: Vec<Move>,
 }
@@ -133,7 +132,7 @@ impl Schedule {
             phase: Phase::After(Ending::Answered),
             members: Vec::new(),
             paused: SortedSet::new(),
-            countdown: None,
+            countdown: Countdown::default(),
             outcome: None,
             moves: vec![Move::Delay(DELAY_MS), Move::Park],
         }
@@ -141,7 +140,7 @@ impl Schedule {
 
     /// The moves up to the next [`Move::Await`] or the end of a round. Empty when the schedule is over.
     pub fn next_moves(&mut self) -> Vec<Move> {
-        self.countdown = None;
+        self.countdown.wait_for(None);
         match (self.phase, self.outcome.take()) {
             (Phase::Over, _) => {}
             (Phase::After(_), _) if self.rounds_left == 0 => return self.finish(),
@@ -149,7 +148,7 @@ impl Schedule {
             (Phase::HeadStart, _) => self.end_head_start(),
             (_, Some(Outcome::Answer(server))) => {
                 self.moves.push(Move::Park);
-                self.casting.note_answer(server);
+                self.casting.note_leader(server);
                 self.end_round(Ending::Answered);
             }
             (Phase::Echo, _) => {
@@ -169,14 +168,15 @@ impl Schedule {
 
     /// Ends the schedule at once. Returns its last moves.
     pub fn finish(&mut self) -> Vec<Move> {
-        (self.phase, self.countdown) = (Phase::Over, None);
+        self.phase = Phase::Over;
+        self.countdown.wait_for(None);
         let paused = std::mem::take(&mut self.paused);
         std::iter::once(Move::Heal).chain(paused.into_iter().map(Move::Resume)).collect()
     }
 
     /// Call this for each step during a [`Move::Await`]. Returns whether the wait is over.
     pub fn observe(&mut self, step: Step) -> bool {
-        let is_due = self.outcome.is_none() && self.countdown.as_mut().is_some_and(|it| it.observe(step));
+        let is_due = self.outcome.is_none() && self.countdown.observe(step);
         if is_due {
             self.outcome = Some(Outcome::Step(step.server));
         }
@@ -201,6 +201,7 @@ impl Schedule {
         let members = self.casting.next_majority(last, self.round.driver, &mut self.rng);
         let previous = std::mem::replace(&mut self.members, members.clone());
         let (driver, continues) = (members[0], self.round.driver == Driver::Same);
+        self.countdown.begin_round(&members, continues);
         self.moves.push(Move::Partition(members.clone()));
         for server in self.servers.clone() {
             let rests = if continues { !members.contains(&server) } else { server != driver };
@@ -217,8 +218,7 @@ impl Schedule {
             return self.run_majority();
         }
         self.phase = Phase::HeadStart;
-        self.countdown =
-            Some(Countdown::new(Trigger::new(Counted::Writes, Senders::Driver, 1), &self.members));
+        self.countdown.wait_for(Some(Trigger::new(Counted::Writes, Senders::Leader, 0)));
         self.moves.push(Move::Await(HEAD_START_MS));
     }
 
@@ -261,7 +261,7 @@ impl Schedule {
     }
 
     fn end_head_start(&mut self) {
-        if self.trigger().is_some_and(|trigger| trigger.steps == 0) {
+        if self.trigger().is_some_and(|trigger| trigger.steps == 0) && self.countdown.leader().is_some() {
             self.resume(self.members.clone());
             self.act_on_step(self.members[0]);
         } else {
@@ -273,7 +273,7 @@ impl Schedule {
     fn run_majority(&mut self) {
         self.resume(self.members.clone());
         self.phase = Phase::Majority;
-        self.countdown = self.trigger().map(|trigger| Countdown::new(trigger, &self.members));
+        self.countdown.wait_for(self.trigger());
         self.moves.push(Move::Await(ROUND_MS));
     }
 
@@ -322,6 +322,7 @@ impl Schedule {
         }
         reached.extend((!is_crash).then_some(sender));
         self.casting.note_informed(reached);
+        self.casting.note_leader(self.countdown.leader().unwrap_or(self.members[0]));
         self.end_round(Ending::Interrupted);
     }
 

@@ -11,7 +11,7 @@ pub(super) enum Driver {
     Other,
     /// The majority changes while the driver is at work.
     Same,
-    /// The first member after the last driver.
+    /// Another member of the last majority.
     Partner,
     /// The last driver but one.
     Rival,
@@ -46,7 +46,7 @@ impl Casting {
         let named = match wanted {
             Driver::Other => None,
             Driver::Same => self.driver,
-            Driver::Partner => self.members.get(1).copied(),
+            Driver::Partner => self.members.iter().copied().find(|&it| Some(it) != self.driver),
             Driver::Rival => self.rival,
         };
         let driver = named.unwrap_or_else(|| self.next_driver(last, rng));
@@ -60,6 +60,9 @@ impl Casting {
         }
         if last == Ending::Interrupted && wanted != Driver::Same && chance(80, rng) {
             members.sort_by_key(|it| self.informed.contains(it));
+        }
+        if wanted == Driver::Same && self.servers.len() > 4 && chance(85, rng) {
+            members.sort_by_key(|&it| Some(it) == self.rival);
         }
         if chance(90, rng) {
             members.sort_by_key(|&it| Some(it) == self.driver);
@@ -81,8 +84,8 @@ impl Casting {
         self.rival = self.driver.take();
     }
 
-    /// The server that has answered a client counts as the round's driver.
-    pub(super) fn note_answer(&mut self, server: u32) {
+    /// The server that has led the round, or has answered a client, counts as its driver.
+    pub(super) fn note_leader(&mut self, server: u32) {
         self.driver = Some(server);
         self.rival = self.rival.filter(|&it| it != server);
     }

@@ -119,15 +119,14 @@ impl Planner {
             round.has_request = begins || !chance(8, rng);
         } else if self.handover == Handover::Due {
             self.handover = Handover::Begun;
-            let counted = if chance(50, rng) { Counted::Writes } else { Counted::Messages };
-            let trigger = Trigger::new(counted, Senders::Driver, 1);
-            round.cut =
-                Some(Cut { trigger, missed: self.size - 1, has_old_messages: false, is_crash: false });
-        } else if series == Series::Desertion {
+            round.cut = Some(self.full_cut(Senders::Leader, 1));
+        } else if series == Series::Desertion || (series == Series::Contest && chance(45, rng)) {
             round.driver = Driver::Partner;
         } else if series == Series::Comeback {
             round.driver = Driver::Rival;
             round.echo = Some(draw_echo(Counted::Writes, 0..=2, rng));
+        } else if series == Series::Witness && chance(40, rng) {
+            round.driver = Driver::Rival;
         } else if chance(20, rng) {
             round.echo = Some(draw_echo(Counted::Messages, 0..=3, rng));
         }
@@ -149,48 +148,57 @@ impl Planner {
         }
         (self.cuts_left, self.usual_cut) = match series {
             Series::Chain => (rng.between(1..=7), None),
-            Series::Contest => (rng.between(1..=3), chance(60, rng).then(|| self.draw_cut(rng))),
-            Series::Witness => (u64::from(chance(25, rng)), None),
-            Series::Desertion => {
-                let trigger = Trigger::new(Counted::Writes, Senders::Partner, rng.between(1..=2));
-                (1, Some(Cut { trigger, missed: self.size - 1, has_old_messages: false, is_crash: false }))
+            Series::Contest => {
+                ([1, 1, 2, 2, 2, 3][rng.index(6)], chance(70, rng).then(|| self.draw_cut(rng)))
             }
+            Series::Witness => (u64::from(chance(25, rng)), None),
+            Series::Desertion => (1, Some(self.full_cut(Senders::Followers, rng.between(1..=2)))),
             Series::Comeback => (0, None),
         };
-        self.handover =
-            if series == Series::Contest && chance(30, rng) { Handover::Due } else { Handover::None };
-        if self.handover == Handover::Due {
-            self.cuts_left = u64::from(chance(40, rng));
+        let has_handover = series == Series::Contest && chance(if self.size == 2 { 25 } else { 50 }, rng);
+        self.handover = if has_handover { Handover::Due } else { Handover::None };
+        if has_handover {
+            // In a larger cluster, both of the driver's majorities can leave out an earlier leader.
+            self.cuts_left = u64::from(chance(if self.size == 2 { 30 } else { 85 }, rng));
+            self.usual_cut = Some(self.full_cut(Senders::Leader, rng.below(2)));
         }
         series
     }
 
-    /// No way of counting steps suits every design, so it is drawn too. In a pair, either server may lead.
+    /// Nobody gets the messages that follow this write.
+    fn full_cut(&self, senders: Senders, steps: u64) -> Cut {
+        let trigger = Trigger::new(Counted::Writes, senders, steps);
+        Cut { trigger, missed: self.size - 1, has_old_messages: false, is_crash: false }
+    }
+
+    /// No way of counting steps suits every design, so it is drawn too.
     fn draw_cut(&self, rng: &mut Rng) -> Cut {
         if self.restart_percent > 0 && chance(40, rng) {
-            let senders = if chance(60, rng) { Senders::Partner } else { Senders::Driver };
+            let senders = if chance(60, rng) { Senders::Followers } else { Senders::Leader };
             let trigger = Trigger::new(Counted::Messages, senders, rng.between(1..=3));
             return Cut { trigger, missed: 0, has_old_messages: false, is_crash: true };
         }
         let is_pair = self.size == 2;
         let (counted, senders, steps) = match (rng.below(100), is_pair) {
-            (0..12, _) => (Counted::Writes, Senders::Driver, 0..=0),
-            (12..50, true) => (Counted::Writes, Senders::All, 2..=3),
-            (12..20, false) => (Counted::Writes, Senders::All, 2..=4),
-            (50..65, true) | (20..50, false) => (Counted::Writes, Senders::Driver, 1..=2),
-            (50..82, false) => (Counted::Broadcasts, Senders::All, 1..=2),
-            (65..75, true) => (Counted::Messages, Senders::All, 1..=5),
-            _ => (Counted::Messages, Senders::Driver, 1..=2),
+            (0..18, _) => (Counted::Writes, Senders::Leader, 0..=0),
+            (18..50, _) => (Counted::Writes, Senders::Leader, 1..=1),
+            (50..60, _) => (Counted::Writes, Senders::Leader, 2..=2),
+            (60..72, _) => (Counted::Writes, Senders::All, 1..=3),
+            (72..88, false) => (Counted::Broadcasts, Senders::All, 1..=2),
+            (72..80, true) => (Counted::Messages, Senders::All, 1..=5),
+            _ => (Counted::Messages, Senders::Leader, 1..=2),
         };
         let missed = match rng.below(100) {
-            roll if is_pair => usize::from(roll < 60),
-            0..12 => self.size - 1,
-            12..77 => 1,
+            roll if is_pair => usize::from(roll < 70),
+            0..30 => self.size - 1,
+            30..82 => 1,
             _ => 0,
         };
         let has_old_messages = chance(if self.series == Some(Series::Chain) { 35 } else { 15 }, rng);
+        // A leader whose first attempt is refused sends the same classes again.
+        let counts_repeats = matches!(counted, Counted::Writes) && chance(25, rng);
         Cut {
-            trigger: Trigger::new(counted, senders, rng.between(steps)),
+            trigger: Trigger { counts_repeats, ..Trigger::new(counted, senders, rng.between(steps)) },
             missed,
             has_old_messages,
             is_crash: false,
@@ -199,5 +207,5 @@ impl Planner {
 }
 
 fn draw_echo(counted: Counted, steps: RangeInclusive<u64>, rng: &mut Rng) -> Trigger {
-    Trigger { counts_repeats: true, ..Trigger::new(counted, Senders::Driver, rng.between(steps)) }
+    Trigger { counts_repeats: true, ..Trigger::new(counted, Senders::Leader, rng.between(steps)) }
 }

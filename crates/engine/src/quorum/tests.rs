@@ -109,14 +109,28 @@ fn a_silent_majority_keeps_only_its_partition_and_ends_the_schedule() {
     assert_eq!([unpark, wait, heal], [&Move::Unpark(all.clone(), all), &Move::Await(STALL_MS), &Move::Heal]);
 }
 
-#[test]
-fn a_repeated_message_counts_once_and_a_write_counts_with_the_next_message() {
-    let mut countdown = Countdown::new(Trigger::new(Counted::Messages, Senders::All, 2), &[0, 1]);
-    assert!(!(0..9).any(|_| countdown.observe(Step::new(0, 2, 7, false))));
-    assert!(countdown.observe(Step::new(0, 2, 8, false)));
+/// Which of these steps end a wait. Each has a server, a number of receivers, a shape and a use of the disk.
+fn due<const N: usize>(trigger: Trigger, steps: [(u32, usize, u64, bool); N]) -> [bool; N] {
+    let mut countdown = Countdown::default();
+    countdown.observe(Step::new(0, 0, 0, true));
+    countdown.begin_round(&[0, 1], false);
+    countdown.wait_for(Some(trigger));
+    steps.map(|(server, receivers, shape, disk)| countdown.observe(Step::new(server, receivers, shape, disk)))
+}
 
-    let mut countdown = Countdown::new(Trigger::new(Counted::Writes, Senders::Driver, 1), &[0, 1]);
-    let steps = [(0, 1, false), (1, 1, true), (0, 0, true), (0, 1, false)];
-    let due = steps.map(|(server, receivers, disk)| countdown.observe(Step::new(server, receivers, 7, disk)));
-    assert_eq!(due, [false, false, false, true]);
+#[test]
+fn the_first_server_that_sends_after_a_write_leads() {
+    let (heartbeat, write, prepare, promise) =
+        ((0, 1, 1, false), (1, 0, 0, true), (1, 1, 2, false), (0, 1, 3, true));
+    let steps = [heartbeat, write, prepare, promise, (1, 1, 4, true)];
+    let first =
+        |senders, count| due(Trigger::new(Counted::Writes, senders, count), steps).iter().position(|&it| it);
+    let places = [first(Senders::Leader, 0), first(Senders::Followers, 1), first(Senders::Leader, 1)];
+    assert_eq!(places, [Some(2), Some(3), Some(4)]);
+}
+
+#[test]
+fn a_repeated_message_counts_once() {
+    let steps = [(0, 1, 1, true), (0, 1, 2, false), (0, 1, 2, false), (0, 1, 3, false)];
+    assert_eq!(due(Trigger::new(Counted::Messages, Senders::All, 2), steps), [false, false, false, true]);
 }

@@ -56,5 +56,5 @@ class History:
             require(self._sent[key][word] <= set(words[:index]), f"{place}, with {word} too early")
         longest = self._longest[key]
         require(all(a == b for a, b in zip(words, longest)), f"{place}, but was {' '.join(longest)!r}")
-        longest[len(longest) :] = words[len(longest) :]
+        self._longest[key] = max(longest, words, key=len)
         self._known[key].update(words)

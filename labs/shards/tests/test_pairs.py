@@ -10,7 +10,7 @@ import threading
 import time
 import unittest
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 
 from cluster import (
     ACCEPTED,
@@ -51,6 +51,7 @@ FACTORS = {
 KEYS, CLIENTS = (0, 1), ("a", "b", "c")
 # A client that waits for a moment asks so often without a pause.
 QUICK_READS, LATE_SECONDS = 25, 3
+READS_IN_MOVE = 4
 
 
 def is_possible(situation: Situation) -> bool:
@@ -94,6 +95,8 @@ class Episode(Clients):
         ]
         self.has_crashed = threading.Lock()
         self.down: set[int] = set()
+        # The append that has raced with the move.
+        self.overtaken: Append | None = None
 
     def play(self) -> int:
         """Returns the shard's last owner."""
@@ -102,6 +105,8 @@ class Episode(Clients):
         owner = {"none": self.receiver, "back": self.sender, "onward": self.third}[
             self.situation["second move"]
         ]
+        if self.overtaken:
+            expect(self.send(self.overtaken, self.receiver), OK)
         self.repeat_old_requests(self.receiver)
         expect(self.send(self.history.begin(self.key, CLIENTS[0]), self.receiver), OK)
         if owner != self.receiver:
@@ -146,8 +151,7 @@ class Episode(Clients):
             isolate(self.receiver)
         elif state != "running":
             control("kill" if state == "down" else "pause", self.receiver)
-        expect(move(self.sender, self.key, self.receiver), ACCEPTED)
-        self.reach(GIVEN_UP)
+        self.request_move()
         if state != "running":
             self.restart(without=self.receiver)
             self.require_refusal(self.sender)
@@ -177,6 +181,29 @@ class Episode(Clients):
         else:
             self.require_refusal(self.sender)
             self.await_arrival(self.receiver)
+
+    def request_move(self) -> None:
+        """Unless the clients are silent, reads and an append reach the sender together with the move."""
+
+        def watch() -> None:
+            for _ in range(READS_IN_MOVE):
+                if not self.read(self.sender):
+                    return
+
+        with ThreadPoolExecutor() as pool:
+            tasks: list[Future[object]] = []
+            if self.situation["clients during the move"] == "reading":
+                self.overtaken = self.history.begin(self.key, CLIENTS[1])
+                tasks += [
+                    pool.submit(watch),
+                    pool.submit(watch),
+                    pool.submit(self.send, self.overtaken, self.sender),
+                ]
+                time.sleep(random.uniform(0, 0.002))
+            expect(move(self.sender, self.key, self.receiver), ACCEPTED)
+            self.reach(GIVEN_UP)
+        for task in tasks:
+            task.result()
 
     def reach(self, moment: str) -> None:
         """Crashes the victims if this is the situation's moment, and no other thread has reached it."""

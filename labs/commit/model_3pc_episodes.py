@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from episodes import INSTANT, LARGE, NONE, SMALL, THROUGHOUT, Episodes, Situation, ids
-from model_3pc_run import COORDINATOR_POINTS, PARTICIPANT_POINTS, PRECOMMIT
+from model_3pc_run import BEFORE_VOTE, COORDINATOR_POINTS, PARTICIPANT_POINTS, PRECOMMIT
 from model_3pc_scripts import DOWN_MS, SONG_BYTES, SONGS
 
 NEW_SONG, OVERWRITE, REFUSED = "add a song", "overwrite and delete", "add a refused URL"
@@ -147,6 +147,7 @@ class CommitEpisodes(Episodes):
             super().finish()
         for _ in range(WITNESSES):
             self._return_with_news()
+        self._abort_delete()
         self._return_during_takeover()
         rng = self.rng
         self._add(SONGS[0])
@@ -176,6 +177,20 @@ class CommitEpisodes(Episodes):
         self._victims = [self.available.pop(0)]
         self._read_all([SONGS[0]])
         self._start(coordinator)
+        self.settle()
+
+    def _abort_delete(self) -> None:
+        """No server refuses a delete, so only a crash aborts one. The reads overtake the decision."""
+        coordinator, *_, victim = self.available
+        self._add(SONGS[0])
+        self._wait(CHANGE_MS)
+        self.add(f"delay {coordinator} * {self.DELAY_MS}", f"{victim} {BEFORE_VOTE}", "sleep 100")
+        self._change(SONGS[0], f"delete {SONGS[0]}")
+        self._victims = [self.available.pop()]
+        self._read_all([SONGS[0]])
+        self._wait(START_MS)
+        self.add("heal")
+        self._start(victim)
         self.settle()
 
     def _return_during_takeover(self) -> None:

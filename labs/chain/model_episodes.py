@@ -30,6 +30,8 @@ LONGEST = 9
 # How often a chain of two loses its tail, and how long that server may take to exit.
 TAIL_CRASHES, EXIT_MS = 3, 400
 
+LATE_UPDATES = 3
+
 
 class ChainEpisodes(Episodes):
     """All updates go to the head. Reads, snapshots and acknowledgements are what they meet there and below."""
@@ -186,6 +188,8 @@ class ChainEpisodes(Episodes):
         for _ in range(TAIL_CRASHES):
             if self._grow(2):
                 self._lose_tail()
+        if self._grow(3):
+            self._outlive()
 
     def _grow(self, count: int) -> bool:
         """Whether the ids suffice for so many servers."""
@@ -204,6 +208,20 @@ class ChainEpisodes(Episodes):
         self.settle()
         for song in SONGS:
             self.add(f"get {song}", f"sleep {READING_MS}")
+
+    def _outlive(self) -> None:
+        """A dead server's last updates reach the tail after the repair, while it answers reads."""
+        self.situation = self.situation._replace(command=OVERWRITE, size=SMALL)
+        self.command(self._living[0])
+        self._wait()
+        self.add(f"delay {self._living[1]} {self._living[2]} {self.DELAY_MS}")
+        for _ in range(LATE_UPDATES):
+            self.command(self._living[0])
+            self.add(f"sleep {self.DELAY_MS // (LATE_UPDATES + 1)}")
+        self.add("crash 1")
+        del self._living[1]
+        self.add(*[f"get {self._song}", f"sleep {self.DELAY_MS // 10}"] * 12)
+        self.settle()
 
     def _crash(self, place: int) -> None:
         self.add(f"crash {place}")

@@ -28,6 +28,7 @@ LARGE_BYTES, HUGE_BYTES, LARGE_COUNT = (4100, 10_000), 900_000, 5
 SCRIPT_BYTES = 30_000
 # How late the others hear of a server that restarts during the rush.
 JOIN_DELAY_MS = 30
+LONG_BURST = 120
 
 
 class ChatEpisodes(Episodes):
@@ -173,6 +174,11 @@ class ChatEpisodes(Episodes):
             self._kill([victim])
             self.moments(2)
             self.endure(QUIET_MS)
+        if self._has_rush:
+            # A server that batches its sends must not postpone its own log.
+            for _ in range(LONG_BURST):
+                self.command(self.available[0])
+            self._ask_all("get")
         return [*lines, *self.lines[count:]]
 
     def _desert(self) -> None:

@@ -7,14 +7,15 @@
 //! cut off and paused. The driver has a head start, so its timer is the first to fire. A round ends in one of
 //! two ways:
 //! - A server answers a client. It is silenced at once, and the next majority has to find the same result
-//!   without it. All links have a short delay, so that the messages just before the answer are still in flight.
+//!   without it. All links have a short delay, so that the messages just before the answer are still in
+//!   flight.
 //! - It is *cut* at a [step](steps), whose messages reach none, some or all of the majority.
 //!
 //! If neither happens, the majority gets half a minute without further faults, and then the schedule is over.
 //!
-//! Messages that a round leaves undelivered stay parked until their link is used again, or a reset loses them.
-//! Those of absent servers may also arrive in the middle of a round. [`planning`] decides how each round goes,
-//! and [`casting`] chooses its majority.
+//! Messages that a round leaves undelivered stay parked until their link is used again, or a reset loses
+//! them. Those of absent servers may also arrive in the middle of a round. [`planning`] decides how each
+//! round goes, and [`casting`] chooses its majority.
 //!
 //! The schedule does no I/O. Its host carries out the [`Move`]s, and shows it the servers' steps and answers.
 //!
@@ -291,7 +292,8 @@ impl Schedule {
         }
     }
 
-    /// Leaves only the partition, and waits for so long that a checker can tell whether the majority is stuck.
+    /// Leaves only the partition, and waits for so long that a checker can tell whether the majority is
+    /// stuck.
     fn stall(&mut self) {
         self.resume(self.servers.clone());
         self.phase = Phase::Stall;

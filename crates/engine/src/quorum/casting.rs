@@ -94,7 +94,8 @@ impl Casting {
         self.informed = servers;
     }
 
-    /// Many mistakes need a server that leads twice. After an answer, only a witness of it may be able to lead.
+    /// Many mistakes need a server that leads twice. After an answer, only a witness of it may be able to
+    /// lead.
     fn next_driver(&self, last: Ending, rng: &mut Rng) -> u32 {
         if let Some(rival) = self.rival.filter(|_| self.driver.is_some() && chance(50, rng)) {
             return rival;

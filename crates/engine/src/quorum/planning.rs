@@ -1,8 +1,8 @@
 //! Decides how each round will go.
 //!
-//! The rounds up to an answer form a *series*. One fault can hide the effects of another, so a series has only
-//! some kinds, as in swarm testing (Groce et al., ISSTA 2012). The percentages were chosen on Raft and Paxos
-//! servers with about forty mistakes. None is critical.
+//! The rounds up to an answer form a *series*. One fault can hide the effects of another, so a series has
+//! only some kinds, as in swarm testing (Groce et al., ISSTA 2012). The percentages were chosen on Raft and
+//! Paxos servers with about forty mistakes. None is critical.
 
 use std::ops::RangeInclusive;
 

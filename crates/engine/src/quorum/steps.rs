@@ -1,7 +1,8 @@
 //! Finds the step at which a round is interrupted.
 //!
 //! A protocol makes progress when a server sends a class of message that it has not sent in this round, above
-//! all if it has written to its disk first. Heartbeats, retransmissions and repeated elections count only once.
+//! all if it has written to its disk first. Heartbeats, retransmissions and repeated elections count only
+//! once.
 
 use ovid_agent::sorted::SortedSet;
 

@@ -72,6 +72,14 @@ class Effects(InFolder):
         text = self.ovid("--seed", seed, status=status)
         return text + (self.folder / "store/latest/log.txt").read_text()
 
+    def test_a_quorum_schedule_that_gets_no_answer_ends_before_its_fault(self):
+        top = 'faults = ["quorum"]\nfault-interval = 25\ntime-limit = 120\nprogress-timeout = 300'
+        servers = '[servers]\ncount = 3\nrun = "python3 -m http.server 8000"'
+        once = "curl --silent n1:8000; sleep 150; curl --silent n1:8000"
+        self.put("system.toml", f'{top}\n{servers}\n[test]\nonce = "{once}"\n')
+        self.ovid("--seed", 1, status=0)
+        self.assertIn("talks only to", (self.folder / "store/latest/log.txt").read_text())
+
     def test_damage_leaves_no_intact_copy_in_reach_if_the_file_allows_that(self):
         server = 'while True:\n    with open("data", "a") as file: file.write("x")\n    time.sleep(0.2)'
         turns = r"(?s)keeps (n\d) away, by a kill.*(n\d) lost the last .*keeps (n\d) away.*keeps no server"

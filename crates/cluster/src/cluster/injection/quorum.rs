@@ -28,7 +28,11 @@ impl Context<'_> {
         let permissions = Permissions::new(true, fault.victims.iter().all(crashes));
         let mut schedule = Schedule::new(fault.seed, fault.victims.clone(), u64::MAX, permissions);
         while self.now() < end && !self.cluster().is_calm() {
-            for it in schedule.next_moves() {
+            let moves = schedule.next_moves();
+            if moves.is_empty() {
+                return Ok(()); // A majority has stayed silent, and the schedule has healed everything.
+            }
+            for it in moves {
                 match it {
                     Move::Sleep(ms) => self.last_until(end.min(self.now() + Duration::from_millis(ms))).await,
                     Move::Await(ms) => {

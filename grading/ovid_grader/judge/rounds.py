@@ -10,18 +10,15 @@ import json
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
 
 from ovid_grader.judge.findings import ROUNDS, Finding
 from ovid_grader.judge.traces import MASTER_TRACE
 from ovid_grader.lab.history import HEARD, Violation
 from ovid_master.script import faults
 from ovid_master.system.text import clipped, printable
-from ovid_master.trace.trace_traffic import MASTER
+from ovid_master.trace.trace_traffic import MASTER, Record
 
 ROUNDS_MAX, SENTENCES_MAX, CHARACTERS_MAX = 8, 8, 60
-
-Record = dict[str, Any]
 
 
 @dataclass

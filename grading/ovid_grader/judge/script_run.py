@@ -204,7 +204,7 @@ class ScriptTester(Tester):
             blame = Blame.LAB if lab_model.is_promises_only(case) else Blame.NOBODY
             attempt.correct = False
             attempt.findings.append(Finding(FAULT_MODEL, f"note: script line {line}: {text}", blame, line))
-        if attempt.violation and traces_to and not settings.hide_expected:
+        if attempt.violation and traces_to and not settings.hide_expected and rounds.has_rounds(case.script):
             place = 1 + next(at for at, each in enumerate(attempt.findings) if each.kind == BROKEN_PROMISE)
             attempt.findings[place:place] = rounds.tell(attempt.violation, traces_to)
         attempt.published = published.check(settings.model, traces_to)

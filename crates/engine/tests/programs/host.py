@@ -252,7 +252,10 @@ def case_a_file_is_older_than_the_next_reading_of_the_calendar():
 
 
 def case_proc_lists_processes_threads_and_sockets():
-    child = subprocess.Popen(["sleep", "99"])
+    child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+    # `Popen` can return before Linux has renamed the process.
+    child.stdin.write(b"x")
+    child.stdout.read(1)
     yield str(child.pid) in os.listdir("/proc"), Path(f"/proc/{child.pid}/comm").read_text()
     fields = Path(f"/proc/{child.pid}/stat").read_text().split()
     yield int(fields[0]) == child.pid, int(fields[3]) == os.getpid()

@@ -28,9 +28,9 @@ pub mod remote;
 mod shape;
 
 pub use ovid_stepper::{
-    BOOT_NS, Command, DiskUse, EPOCH_NS, Error, FileAttributes, Files, FixedHasher, Focus, Hold, Host, Image,
-    Incident, IncidentKind, Mount, MountSource, Notice, PowerLoss, Preemption, Program, Resource, Root,
-    RootMount, SourceLine, Stream, pin_thread, without_session,
+    BOOT_NS, Command, Coverage, CoveredLine, DiskUse, EPOCH_NS, Error, FileAttributes, Files, FixedHasher,
+    Focus, Hold, Host, Image, Incident, IncidentKind, Mount, MountSource, Notice, PowerLoss, Preemption,
+    Program, Resource, Root, RootMount, SourceLine, Strategy, Stream, pin_thread, without_session,
 };
 
 pub use self::call_log::{CallLog, Comparison};

@@ -37,6 +37,7 @@ pub use self::report::{
 };
 pub use self::results::Results;
 pub use self::scratch::Scratch;
+pub use self::session::measuring::{Measured, Reached};
 pub use self::session::seeds::{Found, Seeds, Shard};
 pub use self::session::{Recorded, Session, Settings};
 pub use self::subject::{Subject, Trial};

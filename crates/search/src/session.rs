@@ -1,10 +1,12 @@
 //! Runs cases on several threads, with a progress bar. The result never depends on the number of threads.
 //!
 //! A session goes through [`seeds`], and reduces a failing case by [`shrinking`]. If two runs of a case
-//! differ, [`divergence`] looks for the cause. For [`debugging`], a person visits one run.
+//! differ, [`divergence`] looks for the cause. For [`debugging`], a person visits one run. [`measuring`]
+//! finds the lines that the seeds reach.
 
 mod debugging;
 mod divergence;
+pub(crate) mod measuring;
 pub(crate) mod seeds;
 mod shrinking;
 
@@ -22,6 +24,7 @@ use ovid_checkers::history::Validity;
 use ovid_engine::RewindError;
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
 
+use self::measuring::{Measured, Measurement};
 use crate::case::{Case, Selection};
 use crate::lock;
 use crate::progress::{Pace, ProgressLog, is_past, progress_bar, real_now};
@@ -49,6 +52,7 @@ pub struct Settings {
     pub logs_calls: bool,
     /// Whether progress is shown in lines where there is no terminal for a bar.
     pub logs_progress: bool,
+    pub measured: Measured,
 }
 
 /// The state shared by all runs of one command.
@@ -64,6 +68,8 @@ pub struct Session<'a, S: Subject> {
     /// Until a snapshot has failed.
     can_rewind: AtomicBool,
     agent: Mutex<Option<Agent>>,
+    /// While a search measures its seeds.
+    measurement: Mutex<Option<Measurement>>,
     scratch: Scratch,
 }
 
@@ -101,6 +107,7 @@ impl<'a, S: Subject> Session<'a, S> {
             has_explained_pace: Arc::default(),
             can_rewind: true.into(),
             agent: Mutex::default(),
+            measurement: Mutex::default(),
         })
     }
 
@@ -110,6 +117,10 @@ impl<'a, S: Subject> Session<'a, S> {
 
     fn stop_using_snapshots(&self) {
         self.can_rewind.store(false, Ordering::Relaxed);
+    }
+
+    fn forget_snapshots(&self) {
+        self.workers.broadcast(|_| self.subject.forget());
     }
 
     /// The case of a seed, with the other parameters from the settings.
@@ -263,7 +274,11 @@ impl<'a, S: Subject> Session<'a, S> {
                 visit,
                 pace: pace.clone(),
             };
-            self.subject.record(trial, &mut goes_on)
+            let measurement = lock(&self.measurement).clone().filter(|_| matches!(mode, Mode::Shared));
+            match measurement {
+                Some(measurement) => measurement.during(seed, || self.subject.record(trial, &mut goes_on)),
+                None => self.subject.record(trial, &mut goes_on),
+            }
         };
         let recording = attempt(has_successors && self.can_rewind.load(Ordering::Relaxed)).or_else(|error| {
             let Some(why) = error.downcast_ref::<RewindError>() else { return Err(error) };
@@ -280,6 +295,6 @@ impl<'a, S: Subject> Session<'a, S> {
 
 impl<S: Subject> Drop for Session<'_, S> {
     fn drop(&mut self) {
-        self.workers.broadcast(|_| self.subject.forget());
+        self.forget_snapshots();
     }
 }

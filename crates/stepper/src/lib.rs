@@ -30,6 +30,7 @@ mod capabilities;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod channels;
 mod command;
+mod coverage;
 mod debug_port;
 mod errno;
 mod file_attributes;
@@ -62,6 +63,7 @@ pub mod net;
 mod session;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod shared;
+mod strategy;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod sys;
 // `build.rs` compiles it. This declaration is for rustfmt.
@@ -79,6 +81,7 @@ use std::time::Duration;
 
 pub use self::backtrace::{Backtrace, BusyThread, Dumps, Frame, ProcessStacks, Runtime, StackScope};
 pub use self::command::Command;
+pub use self::coverage::{Coverage, CoveredLine};
 pub use self::debug_port::DebugPort;
 pub use self::file_attributes::FileAttributes;
 pub use self::files::root::{MountSource, Root, RootMount};
@@ -90,6 +93,7 @@ pub use self::incident::{Incident, IncidentKind};
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
 pub use self::linux::{Gdb, Keyboard, Stepper, pin_thread};
 pub use self::session::without_session;
+pub use self::strategy::Strategy;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
 /// `stall_limit`, `cancel`, `patches_calls`, `logs_calls` and `reports_missing_calls` are equal.
@@ -186,12 +190,14 @@ pub struct Preemption {
     pub count_max: u64,
     /// Must not change once a thread has run with these settings.
     pub focus: Option<Focus>,
+    /// It applies to the processes that have not had these or other settings before.
+    pub strategy: Strategy,
 }
 
 impl Preemption {
-    /// Settings with these fields.
+    /// Settings with these fields, and the seed's strategy.
     pub fn new(seed: u64, longest: Duration, count_max: u64) -> Self {
-        Self { seed, longest, count_max, focus: None }
+        Self { seed, longest, count_max, focus: None, strategy: Strategy::of_seed(seed) }
     }
 }
 

@@ -30,6 +30,7 @@ use self::clock::Clock;
 use self::epolls::Epolls;
 use self::mailboxes::Mailboxes;
 use self::random::Random;
+pub(crate) use self::turns::priority;
 
 #[repr(C)]
 pub(crate) struct Shared {
@@ -45,6 +46,8 @@ pub(crate) struct Shared {
     /// The host's CPU time when the running thread's turn began.
     turn_start_ns: Cell<u64>,
     pub(crate) schedule: Random,
+    /// Until then, the threads' priorities decide which of them runs.
+    priorities_end_ns: Cell<u64>,
     /// Whether the call at the next stop has already passed [`Self::admit`] in the guest.
     pub(crate) is_admitted: Flag,
     /// The slot of the running thread.
@@ -76,6 +79,7 @@ pub(crate) struct Thread {
     /// It can run from this time on.
     pub(crate) due_ns: Cell<u64>,
     pub(crate) phase: Cell<Phase>,
+    pub(crate) priority: Cell<u64>,
     /// The ids that the program sees.
     pub(crate) id: Cell<i32>,
     pub(crate) process: Cell<i32>,

@@ -10,7 +10,7 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use clap::builder::ArgPredicate;
 use ovid_cluster::{NodeFiles, Room, SECONDS_MAX};
-use ovid_search::{DebugArgs, Numbers, RunHash, Seeds, Selection, Settings, Shard};
+use ovid_search::{DebugArgs, Measured, Numbers, RunHash, Seeds, Selection, Settings, Shard};
 use ovid_shell::{self as shell, quoted};
 
 use self::saved::SavedArgs;
@@ -74,6 +74,10 @@ pub struct SystemArgs {
     /// Write a JSON report
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
+    /// Write which of your source lines the seeds have reached, in LCOV's format. With --merge, those of all
+    /// shards, which must have run with this flag
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["init", "for_grader"])]
+    pub(crate) coverage: Option<PathBuf>,
     /// Start the servers in a copy of this folder, and hide the folder of FILE and the results from them
     #[arg(long, value_name = "DIR", conflicts_with_all = ["init", "merge"])]
     pub(crate) server_folder: Option<PathBuf>,
@@ -179,6 +183,11 @@ impl SystemArgs {
         (!words.is_empty()).then(|| words.join(" "))
     }
 
+    /// The files that the flags ask for.
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &Path> {
+        [&self.junit, &self.json, &self.coverage].into_iter().filter_map(Option::as_deref)
+    }
+
     /// What reports call the test.
     pub(crate) fn title(&self) -> String {
         self.command_line().map_or_else(|| self.file.display().to_string(), |line| format!("`{line}`"))
@@ -239,6 +248,11 @@ impl SystemArgs {
             shrink_limit: Duration::from_secs(shrink_limit_s.into()),
             logs_calls: self.syscall_log,
             logs_progress: true,
+            measured: match self.coverage {
+                Some(_) => Measured::All,
+                None if self.for_grader || self.holds == Some(0) => Measured::None,
+                None => Measured::Compiled,
+            },
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ovid_cluster::{Fault, Server, hosts};
-use ovid_engine::Focus;
+use ovid_engine::{Focus, Strategy};
 use ovid_search::Case;
 use ovid_shell::quoted;
 
@@ -32,6 +32,8 @@ pub(crate) struct Attempt {
     /// Whether each fault keeps its saved hosts, although another server may have their role by now.
     pub(crate) keeps_hosts: bool,
     pub(crate) tolerance: Tolerance,
+    /// The saved seed's may be the only one that can find its race, but it pays no attention to the focus.
+    pub(crate) strategy: Strategy,
     pub(crate) focus: Option<Focus>,
 }
 

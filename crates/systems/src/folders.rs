@@ -80,7 +80,7 @@ fn server_folder(
 /// The canonical paths to which the command writes.
 fn outputs(args: &SystemArgs, scratch: &Path) -> Vec<PathBuf> {
     let outputs = [&args.store, scratch, Path::new("/dev/stdout"), Path::new("/dev/stderr")];
-    let outputs = outputs.into_iter().chain(args.junit.as_deref()).chain(args.json.as_deref());
+    let outputs = outputs.into_iter().chain(args.reports());
     outputs.filter_map(|it| it.canonicalize().ok()).collect()
 }
 

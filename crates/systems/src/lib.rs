@@ -5,10 +5,11 @@
 //! their moments. A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that
 //! outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
 //! [`reports`] present the outcome, with the command for its [`replay`] and the tests whose failures are
-//! [`steady`]. A suite can also run on [`linux`] itself.
+//! [`steady`], and the [`coverage`] of the seeds. A suite can also run on [`linux`] itself.
 
 mod args;
 mod attempt;
+mod coverage;
 mod date;
 mod debugging;
 mod document;
@@ -39,10 +40,11 @@ use anyhow::ensure;
 use ovid_checkers::history::Validity;
 use ovid_engine::FixedHasher;
 use ovid_images::image;
-use ovid_search::{Scratch, Shard, digest_of_files};
+use ovid_search::{Reached, Scratch, Shard, digest_of_files};
 use ovid_shell::parent;
 
 pub use self::args::SystemArgs;
+use self::coverage::Reach;
 use self::evidence::Gap;
 use self::reports::{Outcome, Plan, Summary};
 use self::run::{Recording, Session};
@@ -75,7 +77,7 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
             if args.merge.is_empty() {
                 return with_session(args, run_seeds);
             }
-            let outcome = Outcome::merge(&args.merge)?;
+            let mut outcome = Outcome::merge(&args.merge)?;
             outcome.publish(args).map(|()| outcome.validity())
         })
     };
@@ -128,14 +130,19 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
 
     let (checks, recurrence) = saved::check_all(args, session)?;
     let (mut summaries, mut runs, mut remarks) = (Vec::new(), None, Vec::new());
+    let mut reached = Reached::default();
     if !args.saved.replaces_seeds()
         && recurrence.as_ref().is_none_or(|it| continues_after(session, args, &it.run))
     {
         let (all, recording, repeated) = if args.seed_count() == 1 {
             let (recording, repeated) = run_one(args, session, &mut remarks)?;
+            if args.coverage.is_some() {
+                reached = session.measure(&recording.case)?;
+            }
             (vec![summarise(&recording, recording.crash_points_tried)], recording, repeated)
         } else {
             let found = session.search(&seeds, summarise, |run| continues_after(session, args, run))?;
+            reached = found.reached;
             (found.summaries, found.shown, found.repeated)
         };
         summaries = all;
@@ -164,6 +171,7 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     }
     let mut outcome = Outcome::new(args, system, plan(args, session), summaries, checks);
     outcome.steady = steady;
+    outcome.coverage = Reach::new(&reached, seeds.first, parent(&args.file), args.coverage.is_some());
     if let Some((recording, repeated)) = &runs
         && (args.seed_count() == 1 || args.syscall_log || recording.validity != Validity::Valid)
     {

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::args::SystemArgs;
+use crate::coverage::Reach;
 use crate::evidence::{Evidence, Gap};
 use crate::file::System;
 use crate::junit::{self, Status};
@@ -42,6 +43,8 @@ pub(crate) struct Outcome {
     pub(crate) shown: Option<Shown>,
     #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
     images: SortedMap<String, Digests>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) coverage: Option<Reach>,
 }
 
 /// What all shards of one test have in common.
@@ -116,7 +119,7 @@ impl Summary {
 
 /// Empties the reports. That finds an unwritable path early, and an error leaves no earlier success behind.
 pub(crate) fn clear(args: &SystemArgs) -> anyhow::Result<()> {
-    for path in [&args.junit, &args.json].into_iter().flatten() {
+    for path in args.reports() {
         for input in args.merge.iter().chain([&args.file]) {
             let is_input =
                 path.canonicalize().is_ok_and(|path| input.canonicalize().is_ok_and(|it| it == path));
@@ -169,6 +172,7 @@ impl Outcome {
             steady: Steady::default(),
             shown: None,
             images: system.images.digests(),
+            coverage: None,
         }
     }
 
@@ -197,6 +201,9 @@ impl Outcome {
             );
             ensure!(missing.remove(&shard.shard.index), "{name} repeats shard {}", shard.shard.index + 1);
             all.images.extend(shard.images);
+            if all.coverage.is_some() || shard.coverage.is_some() {
+                all.coverage.get_or_insert_default().merge(shard.coverage.unwrap_or_default());
+            }
             all.saved.extend(shard.saved);
             all.steady.merge(&shard.steady);
             all.summaries.extend(shard.summaries);
@@ -243,7 +250,14 @@ impl Outcome {
         gaps.chain(self.saved.iter().filter_map(Check::gap)).collect()
     }
 
-    pub(crate) fn publish(&self, args: &SystemArgs) -> anyhow::Result<()> {
+    pub(crate) fn publish(&mut self, args: &SystemArgs) -> anyhow::Result<()> {
+        if let Some(path) = &args.coverage {
+            let reach = self.coverage.as_ref().filter(|it| it.is_whole());
+            let reach = reach.context("--coverage needs the reports of shards that have all run with it")?;
+            fs::write(path, reach.lcov()).with_context(|| format!("cannot write {}", path.display()))?;
+        } else if let Some(reach) = self.coverage.as_mut().filter(|_| self.shard.count == 1) {
+            reach.forget_files();
+        }
         let mut json = json!(self);
         (json["valid"], json["properties"]) = (json!(self.validity()), json!(self.totals()));
         json["gaps"] = json!(self.gaps());
@@ -259,6 +273,7 @@ impl Outcome {
         let lines = [
             self.verdict(),
             Check::table(&self.saved),
+            self.coverage.iter().flat_map(Reach::notes).collect(),
             self.property_table(),
             self.failed_tries(),
             self.crashes(),
@@ -457,6 +472,8 @@ impl Outcome {
         let slowest = all().filter(|it| it.final_rounds > 0).map(|it| it.final_seconds).reduce(f64::max);
         let slowest = slowest.filter(|_| self.shown.is_none() && self.validity() == Validity::Valid);
         rows.extend(slowest.map(|seconds| ("final reads", format!("passed within {seconds:.2} s"))));
+        let seeds: Vec<_> = self.summaries.iter().map(|it| it.seed).collect();
+        rows.extend(self.coverage.as_ref().map(|it| (it.title(), it.describe(&seeds))));
         let rows: Vec<_> = rows.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         table(&rows).iter().map(|row| format!("  {row}")).collect()
     }

@@ -234,6 +234,7 @@ impl TestArgs {
             shrink_limit: Duration::from_secs(shrink_limit_s.into()),
             logs_calls: stepping.syscall_log,
             logs_progress: false,
+            measured: ovid_search::Measured::None,
         }
     }
 

@@ -56,7 +56,7 @@ fn search(session: &Session<'_>) -> anyhow::Result<(Recording, Option<Recording>
     }
     let seeds = Seeds { repeats_last, ..Seeds::new(first, count) };
     let leaks = |run: &Recording, _| (run.case.seed, run.leaks().map(str::to_owned).collect::<Vec<_>>());
-    let Found { mut summaries, shown, repeated } = session.search(&seeds, leaks, |_| false)?;
+    let Found { mut summaries, shown, repeated, .. } = session.search(&seeds, leaks, |_| false)?;
     // The run that is shown has its own notes.
     summaries.pop();
     let summary = match (shown.validity, summaries.len()) {

@@ -54,7 +54,7 @@ impl<S: Subject> Session<'_, S> {
     }
 }
 
-fn agree<E>(one: &Recording<E>, other: &Recording<E>) -> bool {
+pub(super) fn agree<E>(one: &Recording<E>, other: &Recording<E>) -> bool {
     one.hash == other.hash && one.validity == other.validity && one.is_complete == other.is_complete
 }
 

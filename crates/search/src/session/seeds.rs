@@ -13,6 +13,7 @@ use ovid_agent::text::print_note;
 use ovid_checkers::history::Validity;
 use serde::{Deserialize, Serialize};
 
+use super::measuring::Reached;
 use super::{Recorded, Session};
 use crate::case::Case;
 use crate::lock;
@@ -49,6 +50,7 @@ pub struct Found<T, R> {
     /// The first run that has not passed, or else the last.
     pub shown: R,
     pub repeated: Option<R>,
+    pub reached: Reached,
 }
 
 struct Search<'a, S: Subject, F> {
@@ -119,6 +121,7 @@ impl<S: Subject> Session<'_, S> {
         assert!(count > 0, "a search needs a seed");
         let search = Search { session: self, seeds, deadline, summarise: &summarise };
         let mut summaries = Vec::new();
+        self.begin_measuring(seeds.first);
         let (shown, repeated) = loop {
             let (passed, last) = search.run(summaries.len()..count, true)?;
             summaries.extend(passed);
@@ -126,7 +129,9 @@ impl<S: Subject> Session<'_, S> {
             let is_repeated = has_failed && (seeds.repeats_failure || last.is_restored)
                 || last.is_complete && seeds.repeats_last;
             let repeated = if is_repeated { self.repeat(&last.case)? } else { None };
-            if !self.blame_snapshot(&last, repeated.as_ref())? {
+            if !self.blame_probes(&last, repeated.as_ref())?
+                && !self.blame_snapshot(&last, repeated.as_ref())?
+            {
                 summaries.push(summarise(&last, last.crash_points_tried));
                 break (last, repeated);
             }
@@ -140,7 +145,8 @@ impl<S: Subject> Session<'_, S> {
             summaries.extend(others);
             summaries.push(summarise(&last, last.crash_points_tried));
         }
-        Ok(Found { summaries, shown, repeated })
+        let reached = self.end_measuring(seeds.at(summaries.len() - 1));
+        Ok(Found { summaries, shown, repeated, reached })
     }
 }
 

@@ -153,16 +153,29 @@ impl Tracee {
         })
     }
 
-    /// Patches one byte if it has the `old` value, and returns whether it has done so.
+    /// Patches one byte if `edit` has a new value for it, and returns whether it has done so.
     #[cfg(all(target_arch = "x86_64", feature = "preemption"))]
-    pub(crate) fn swap_byte(self, address: u64, old: u8, new: u8) -> bool {
+    pub(crate) fn edit_byte(self, address: u64, edit: impl FnOnce(u8) -> Option<u8>) -> bool {
         let Ok(mut word) = self.peek_word(address & !7) else { return false };
-        if std::mem::replace(&mut word[(address % 8) as usize], new) != old {
-            return false;
-        }
+        let byte = &mut word[(address % 8) as usize];
+        let Some(new) = edit(*byte) else { return false };
+        *byte = new;
         // SAFETY: the address is in the tracee, and the data is passed by value.
         unsafe { self.request(libc::PTRACE_POKETEXT, address as usize & !7, usize::from_ne_bytes(word)) }
             .is_ok()
+    }
+
+    /// Patches many bytes, unless they are not mapped.
+    #[cfg(all(target_arch = "x86_64", feature = "preemption"))]
+    pub(crate) fn edit_code(self, range: std::ops::Range<u64>, edit: impl FnOnce(&mut [u8])) {
+        use std::os::unix::fs::FileExt as _;
+        let Ok(mut code) = self.read(range.start, (range.end - range.start) as usize) else { return };
+        edit(&mut code);
+        let memory = fs::File::options().write(true).open(self.proc_path("mem"));
+        // A kernel can be configured to refuse this.
+        if memory.and_then(|it| it.write_all_at(&code, range.start)).is_err() {
+            let _ = self.patch(range.start, &code);
+        }
     }
 
     /// # Safety

@@ -60,6 +60,10 @@ pub(super) fn first_address(parsed: &Parsed<'_>) -> Option<u64> {
 }
 
 pub(super) fn lines(file: &File) -> Option<Lines> {
+    Context::from_dwarf(dwarf(file)?).ok()
+}
+
+pub(super) fn dwarf(file: &File) -> Option<gimli::Dwarf<Reader>> {
     let cache = ReadCache::new(file);
     let parsed = parse(&cache)?;
     let dwarf = gimli::Dwarf::load(|id| {
@@ -70,7 +74,7 @@ pub(super) fn lines(file: &File) -> Option<Lines> {
         };
         Ok(EndianRcSlice::new(Rc::from(&*bytes), gimli::LittleEndian))
     });
-    Context::from_dwarf(dwarf.ok()?).ok()
+    dwarf.ok()
 }
 
 /// Whether a source file belongs to the standard library of C, C++ or Rust.

@@ -29,6 +29,7 @@ impl Stepper {
             process.language = language;
         }
         self.shared.slot(self.current).is_interpreted.set(language.is_interpreted());
+        self.on_image_prepared();
     }
 
     fn shown_executable(&mut self, tracee: Tracee) -> PathBuf {

@@ -62,6 +62,7 @@ impl Stepper {
         thread.process.set(task.process);
         thread.memory.set(task.process);
         thread.mask.set(mask);
+        thread.priority.set(crate::shared::priority::FIRST);
         thread.is_interpreted.set(self.shared.thread().is_interpreted.get());
         let rounds = [&thread.polls, &thread.ready_polls, &thread.file_calls];
         for field in [&thread.due_ns, &thread.cpu_ns, &thread.state_at_counter].into_iter().chain(rounds) {

@@ -1,6 +1,6 @@
 //! The only interface between the emulated kernel and the parts that watch or steer a run: the holds of
-//! [`preemption`](super::preemption), the debuggers' [`agents`], [`gdb`](super::gdb) and the
-//! [`call_log`](super::call_log).
+//! [`preemption`](super::preemption), the [`Probes`] of coverage, the debuggers' [`agents`],
+//! [`gdb`](super::gdb) and the [`call_log`](super::call_log).
 //!
 //! The scheduler, the tracing loop and the handlers report [`events`], and ask [`Observers`] the questions in
 //! this file. They name no observer. The caller's [`controls`] also arrive here.
@@ -17,6 +17,7 @@ use super::Stepper;
 use super::agents::{self, Agents};
 use super::call_log::CallLog;
 use super::gdb::Debugging;
+use super::places::Probes;
 use super::preemption::Holds;
 use super::threads::ThreadTable;
 use crate::host::call::Call;
@@ -24,6 +25,7 @@ use crate::{Program, Step};
 
 pub(super) struct Observers {
     holds: Holds,
+    probes: Probes,
     agents: Agents,
     /// `None` unless `Program::logs_calls` is set.
     call_log: Option<CallLog>,
@@ -35,6 +37,7 @@ impl Observers {
     pub(super) fn new(program: &Program) -> Self {
         Self {
             holds: Holds::new(!program.seed),
+            probes: Probes::default(),
             agents: Agents::default(),
             call_log: program.logs_calls.then(CallLog::default),
             debugging: Debugging::default(),
@@ -45,6 +48,7 @@ impl Observers {
     pub(super) fn duplicate(&self) -> Self {
         Self {
             holds: self.holds.clone(),
+            probes: self.probes.clone(),
             agents: self.agents.duplicate(),
             call_log: self.call_log.clone(),
             debugging: Debugging::default(),
@@ -125,10 +129,10 @@ impl Observers {
         self.agents.is_helper(slot)
     }
 
-    /// The process and the address of each breakpoint for holds, and the byte that it replaces.
+    /// The code under the breakpoints for holds, by process.
     #[cfg(feature = "gdb")]
-    pub(super) fn replaced_code(&self) -> Vec<((i32, u64), u8)> {
-        self.holds.replaced_code()
+    pub(super) fn originals(&self) -> Vec<(i32, super::places::Originals)> {
+        self.holds.originals()
     }
 }
 

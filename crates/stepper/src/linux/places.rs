@@ -3,11 +3,15 @@
 //! Compiled code gets [`breakpoints`] in the functions that its [`executable`] lists as the program's own. An
 //! interpreter's own code says nothing about the program's, so its [`dispatch`] counts bytecodes instead, and
 //! [`python`] or [`hotspot`] says where they are from. Either way a place traps once, and is armed again
-//! later. The more often it is visited, the longer that takes, so rare paths get most of the holds.
+//! later. The more often it is visited, the longer that takes, so rare paths get most of the holds. Only the
+//! places of a [`watch`] trap at every visit.
+//!
+//! [`coverage`] reads the same programs, to find the lines that run.
 //!
 //! **Invariant.** Whatever is read from the program is untrusted. If it makes no sense, there are no places.
 
 mod breakpoints;
+mod coverage;
 mod dispatch;
 mod elf;
 mod executable;
@@ -15,28 +19,36 @@ mod go;
 mod hotspot;
 mod instructions;
 mod python;
+mod runtime;
+mod sources;
+mod text;
+mod watch;
+mod zones;
 
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::ops::Range;
+use std::path::PathBuf;
 
 use libc::user_regs_struct;
 
-use self::breakpoints::Breakpoints;
+use self::breakpoints::{Breakpoints, Stop};
+pub(super) use self::coverage::{Probes, Subject};
 use self::dispatch::{Counters, Interpreter, Stubs};
-use self::elf::Loaded;
-use self::hotspot::HotSpot;
-use self::python::Python;
-use super::language;
+use self::runtime::Runtime;
+pub(super) use self::runtime::polling_functions;
+use self::text::Change;
+use self::watch::Watch;
 use super::threads::ThreadTable;
-use super::visits::{Errand, Trap};
+use super::visits::{Errand, Interest, Trap};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
+use crate::shared::BASE;
 use crate::shared::random::Random;
 use crate::{Focus, Notice};
 
 #[derive(Clone)]
 pub(super) struct Places {
     kind: Kind,
+    watch: Watch,
     /// How often they have been tended.
     ticks: u64,
     /// How many places may be armed, in thousandths.
@@ -49,7 +61,8 @@ type Table = (u64, [u64; 256]);
 #[derive(Clone)]
 enum Kind {
     None,
-    Compiled(Breakpoints),
+    /// The executable and the user's libraries.
+    Compiled(Vec<Breakpoints>),
     /// The interpreter may not have its tables yet.
     Starting(Interpreter),
     /// The stepper is mapping the memory for them.
@@ -60,18 +73,20 @@ enum Kind {
 }
 
 impl Places {
-    /// `executable` is a path that opens the program, and the one that its mappings have.
+    /// `executable` is a path that opens the program, and the one that its mappings have. `interest` is told
+    /// whether the program is in Go.
     pub(super) fn of(
         tracee: Tracee,
         view: &View,
         executable: &(PathBuf, PathBuf),
         focus: Option<Focus>,
+        interest: impl FnOnce(bool) -> Interest,
+        random: &Random,
     ) -> Self {
-        let mut kind = Kind::of(tracee, view, executable).unwrap_or(Kind::None);
-        if let (Kind::Compiled(code), Some(focus)) = (&mut kind, focus) {
-            code.set_focus(focus);
-        }
-        Self { kind, ticks: 0, credit: CREDIT_MAX }
+        let runtime = Runtime::of(tracee, view, executable);
+        let watch = Watch::new(interest(runtime.is_go()));
+        let kind = Kind::of(runtime, Stop { tracee, tick: 0, random }, &watch, focus);
+        Self { kind, watch, ticks: 0, credit: CREDIT_MAX }
     }
 
     /// Arms the places that are due. No thread of the process may be running.
@@ -87,7 +102,14 @@ impl Places {
         let count_max = self.credit / 1000;
         match &mut self.kind {
             Kind::None => {}
-            Kind::Compiled(code) => self.credit -= 1000 * code.arm(tracee, self.ticks, count_max, random),
+            Kind::Compiled(files) => {
+                let stop = Stop { tracee, tick: self.ticks, random };
+                // The first file must not take all of the credit.
+                let count = files.len();
+                for index in (0..count).map(|it| (it + self.ticks as usize) % count) {
+                    self.credit -= 1000 * files[index].arm(stop, &self.watch, self.credit / 1000);
+                }
+            }
             Kind::Interpreted(counters) => self.credit -= 1000 * counters.arm(tracee, count_max),
             Kind::Starting(Interpreter::HotSpot(_)) if !has_java_threads(threads, tracee, self.ticks) => {}
             Kind::Starting(interpreter) => {
@@ -127,16 +149,41 @@ impl Places {
 
     pub(super) fn arm_focus(&mut self, tracee: Tracee, random: &Random) {
         match &mut self.kind {
-            Kind::Compiled(code) => code.arm_focus(tracee, random),
+            Kind::Compiled(files) => files.iter_mut().for_each(|it| it.arm_focus(tracee, random)),
             Kind::Interpreted(counters) => counters.arm_focus(tracee),
             _ => {}
         }
     }
 
-    /// The address of each breakpoint, and the byte that it replaces.
+    pub(super) fn note_thread(&mut self) {
+        self.watch.note_thread();
+    }
+
+    /// Says whether the latest visit to a watched place has offered its strategy a choice.
+    pub(super) fn note_use(&mut self, address: u64, is_useful: bool) {
+        self.watch.note_use(address, is_useful);
+    }
+
+    /// Call this when the running thread is held, so that the others trap at its place too.
+    pub(super) fn keep(&mut self, tracee: Tracee) {
+        self.watch.renew(tracee);
+    }
+
+    /// Lets a thread that has been held continue at an address.
+    pub(super) fn release(&mut self, tracee: Tracee, address: u64) {
+        self.watch.renew(tracee);
+        let Kind::Compiled(files) = &self.kind else { return };
+        let site = files.iter().find_map(|it| Some(it.code.site(it.code.place_at(address)?.0)));
+        if let Some(site) = site.filter(|&it| self.watch.contains(address) && Change::Disarm.make(tracee, it))
+        {
+            self.watch.note_lifted(site);
+        }
+    }
+
     #[cfg(feature = "gdb")]
-    pub(super) fn replaced_code(&self) -> Vec<(u64, u8)> {
-        if let Kind::Compiled(code) = &self.kind { code.replaced_code() } else { Vec::new() }
+    pub(super) fn originals(&self) -> Originals {
+        let files = if let Kind::Compiled(files) = &self.kind { &files[..] } else { &[] };
+        Originals(files.iter().map(|it| it.code.clone()).collect())
     }
 
     pub(super) fn exist(&self) -> bool {
@@ -146,7 +193,12 @@ impl Places {
     /// Arms places on the paths that have run lately, so that the next thread there traps a few times.
     pub(super) fn provoke(&mut self, tracee: Tracee, random: &Random) {
         match &mut self.kind {
-            Kind::Compiled(code) => code.provoke(tracee, self.ticks, random),
+            Kind::Compiled(files) => {
+                let stop = Stop { tracee, tick: self.ticks, random };
+                for file in files {
+                    file.provoke(stop, &self.watch);
+                }
+            }
             Kind::Interpreted(counters) => counters.provoke(tracee, random),
             _ => {}
         }
@@ -160,56 +212,52 @@ impl Places {
         random: &Random,
     ) -> Trap {
         match &mut self.kind {
-            Kind::Compiled(code) => code.visit(tracee, registers, self.ticks, random),
-            Kind::Interpreted(counters) => counters.visit(tracee, registers, random),
+            Kind::Compiled(files) => {
+                let stop = Stop { tracee, tick: self.ticks, random };
+                let mut traps = files.iter_mut().map(|it| it.visit(stop, &mut self.watch, registers));
+                traps.find(|it| !matches!(it, Trap::Other)).unwrap_or(Trap::Other)
+            }
+            Kind::Interpreted(counters) => counters.visit(tracee, &mut self.watch, registers, random),
             _ => Trap::Other,
         }
     }
 }
 
-impl Kind {
-    fn of(tracee: Tracee, view: &View, (link, path): &(PathBuf, PathBuf)) -> Option<Self> {
-        let mappings = tracee.mappings();
-        let library = |prefix: &str| {
-            let name = |path: &Path| Some(path.file_name()?.to_str()?.starts_with(prefix));
-            let mapping = mappings
-                .iter()
-                .find(|it| it.inode != 0 && it.offset == 0 && name(&view.shown(&it.path)) == Some(true))?;
-            Loaded::open(&mapping.path, mapping)
-        };
-        if let Some(jvm) = library(language::JVM_LIBRARY) {
-            let interpreter = HotSpot::of(tracee, &jvm).map(Rc::new).map(Interpreter::HotSpot);
-            return Some(interpreter.map_or(Self::Unknown(hotspot::NAME), Self::Starting));
+/// The code under the breakpoints of a process.
+#[cfg(feature = "gdb")]
+#[derive(Clone)]
+pub(super) struct Originals(Vec<executable::Mapped>);
+
+#[cfg(feature = "gdb")]
+impl Originals {
+    /// Corrects what has been read from an address.
+    pub(super) fn show(&self, address: u64, bytes: &mut [u8]) {
+        for (address, byte) in (address..).zip(bytes).filter(|it| *it.1 == text::INT3) {
+            let place = self.0.iter().find_map(|it| it.place_at(address));
+            *byte = place.map_or(*byte, |it| it.0.first_byte);
         }
-        let program = library(language::PYTHON_LIBRARY)
-            .or_else(|| Loaded::open(link, mappings.iter().find(|it| it.path == *path)?))?;
-        if program.export(python::INTERPRETER).is_some() {
-            let interpreter = Python::of(tracee, &program).map(Rc::new).map(Interpreter::Python);
-            return Some(interpreter.map_or(Self::Unknown(python::NAME), Self::Starting));
+    }
+
+    /// Removes all breakpoints from a copy of the process.
+    pub(super) fn restore(&self, tracee: Tracee) {
+        for code in &self.0 {
+            let places = code.file.places_of(0..code.file.function_count());
+            Change::Disarm.make_all(tracee, &places.map(|it| code.site(it)).collect::<Vec<_>>());
         }
-        if language::copies_own_code(|name| program.export(name).is_some()) {
-            return None;
-        }
-        Breakpoints::new(program.executable()?, program.bias).map(Self::Compiled)
     }
 }
 
-/// The addresses of the functions through which a Go program can poll without a call. `executable` is as for
-/// [`Places::of`].
-pub(super) fn polling_functions(tracee: Tracee, (link, path): &(PathBuf, PathBuf)) -> Vec<u64> {
-    let find = || {
-        let program = Loaded::open(link, tracee.mappings().iter().find(|it| it.path == *path)?)?;
-        program.section(language::GO_SECTION)?;
-        Some(
-            program
-                .executable()?
-                .polling_functions()
-                .iter()
-                .map(|it| it.wrapping_add(program.bias))
-                .collect(),
-        )
-    };
-    find().unwrap_or_default()
+impl Kind {
+    fn of(runtime: Runtime, stop: Stop<'_>, watch: &Watch, focus: Option<Focus>) -> Self {
+        match runtime {
+            Runtime::Compiled(files) if files.is_empty() => Self::None,
+            Runtime::Compiled(files) => Self::Compiled(
+                files.iter().map(|it| Breakpoints::new(stop.moment(it, watch), focus)).collect(),
+            ),
+            Runtime::Interpreted(interpreter) => Self::Starting(interpreter),
+            Runtime::Unknown(name) => Self::Unknown(name),
+        }
+    }
 }
 
 /// Whether a JVM has a thread that is younger than those of its own start, during which each method would
@@ -241,5 +289,7 @@ fn read_text(tracee: Tracee, address: u64) -> Option<String> {
     Some(String::from_utf8_lossy(&tracee.read_string(address).ok()?).into_owned())
 }
 
+/// The addresses of all stubs and their data. Those for coverage come first.
+const STUB_MEMORY: Range<u64> = BASE - (68 << 20)..BASE;
 const CREDIT_MAX: u64 = 128_000;
 const START_TICKS_MAX: u64 = 200;

@@ -1,8 +1,8 @@
 //! Holds threads between two system calls, as a kernel does when it gives their CPU to something else.
 //!
-//! Each process with several threads has [`Places`] at which its threads trap now and then. At a trap, the
-//! thread is held briefly if another one can run, and sometimes for longer, so that a message or a timer can
-//! give another one work. The others run meanwhile, and see whatever it has left half done.
+//! Each process with several threads has [`Places`] at which its threads trap. The others run while one is
+//! held there, and see whatever it has left half done. A run begins with one of the [`strategies`], which
+//! decides about every visit to its places. Other places trap now and then, for [`delays`].
 //!
 //! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may
 //! become an *ambush*: it waits until a rival traps, and then runs while that rival is held. In turn, the
@@ -14,10 +14,12 @@
 //! - Places change only at moments that do not depend on the guest or on the real clock.
 //! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold.
 
+mod delays;
 mod description;
-mod duration;
 mod focus;
 mod gil;
+mod priorities;
+mod strategies;
 mod tending;
 mod unlock;
 
@@ -26,8 +28,10 @@ use std::ops::Range;
 use libc::user_regs_struct;
 use ovid_sorted::SortedMap;
 
-use self::duration::Situation;
+use self::delays::Situation;
+use self::description::OTHERS_MAX;
 use self::gil::{Handover, gil_waiter};
+use self::priorities::Priorities;
 pub(super) use self::tending::must_keep_places;
 use self::unlock::Contended;
 use super::arch;
@@ -51,6 +55,11 @@ pub(super) struct Holds {
     random: Random,
     /// By process, from when its threads are first preempted.
     places: SortedMap<i32, Places>,
+    /// A process that has just got its second thread.
+    newly_threaded: Option<i32>,
+    priorities: Priorities,
+    /// When the threads at the barriers continue.
+    barriers_end_ns: u64,
     /// When the host will have earned back the time of its holds.
     repaid_ns: u64,
     /// How often a connection has opened or closed.
@@ -80,12 +89,20 @@ struct Held {
     number: u64,
     during_ns: Range<u64>,
     visit: Visit,
-    is_ambush: bool,
+    kind: Kind,
     gil: Option<Handover>,
     /// The CPU times of the process's other threads at the start, by their ids.
     others_ns: SortedMap<i32, u64>,
     /// Where those threads were last seen meanwhile.
     sightings: SortedMap<i32, String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Timed,
+    Ambush,
+    /// The thread is ready, and waits only for those that outrank it.
+    Switch,
 }
 
 impl Holds {
@@ -96,6 +113,9 @@ impl Holds {
             count: 0,
             random: Random::new(seed),
             places: SortedMap::new(),
+            newly_threaded: None,
+            priorities: Priorities::new(seed),
+            barriers_end_ns: 0,
             repaid_ns: 0,
             connection_events: 0,
             has_request: false,
@@ -130,11 +150,13 @@ impl Holds {
         self.settings = settings;
         if let Some(settings) = settings {
             self.random = Random::new(self.random.number() ^ settings.seed);
+            self.priorities = Priorities::new(self.random.number());
         }
     }
 
     pub(super) fn reseed(&mut self, seed: u64) {
         self.random = Random::new(seed);
+        self.priorities = Priorities::new(!seed);
     }
 
     pub(super) fn set_count(&mut self, count: u64) {
@@ -192,13 +214,18 @@ impl Holds {
         if self.held.get(&slot).is_some_and(|held| held.gil == Some(Handover::Requested)) {
             return false;
         }
+        let (tracee, was_held) = (threads[slot].tracee, self.is_held(slot));
         self.end_hold(threads, slot);
+        match self.places.get_mut(&threads[slot].process) {
+            Some(places) if was_held => places.release(tracee, next),
+            Some(places) => places.keep(tracee),
+            None => {}
+        }
         let Some((address, loaded)) = update.filter(|_| !is_signalled) else {
             return self.longest_ns().is_some() && threads.rivals_of(slot).next().is_some();
         };
         // The instruction runs next, unless it has a new breakpoint. It stores what it would have, had it
         // loaded before the hold.
-        let tracee = threads[slot].tracee;
         if tracee.read(next, arch::BREAKPOINT.0.len()).is_ok_and(|code| code != arch::BREAKPOINT.0) {
             let _ = tracee.write(address, &loaded);
         }
@@ -224,6 +251,9 @@ impl Holds {
 
     /// Decides a [`Verdict::Open`]. Returns whether the running thread is held.
     pub(super) fn weigh_rivals(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
+        if let Some((strategy, place)) = visit.watched {
+            return self.follow_strategy(threads, visit, strategy, place);
+        }
         let (slot, now_ns) = (threads.current, threads.now_ns());
         let Some(timer_ns) = threads.rivals_of(slot).map(|it| threads.shared.slot(it).due_ns.get()).min()
         else {
@@ -248,7 +278,7 @@ impl Holds {
             is_busy,
             is_any_held: !self.held.is_empty(),
         };
-        let Some(duration_ns) = situation.choose_duration(&self.random) else { return false };
+        let Some(duration_ns) = situation.choose_delay(&self.random) else { return false };
         self.begin_hold(threads, visit, duration_ns);
         true
     }
@@ -277,7 +307,9 @@ impl Holds {
         let report = held.describe(threads, slot);
         log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
         self.ended.push(report);
-        self.await_unlock(threads, slot, held);
+        if held.kind != Kind::Switch {
+            self.await_unlock(threads, slot, held);
+        }
     }
 
     /// `None` while no new hold may begin.
@@ -339,11 +371,15 @@ impl Holds {
         let mut ambush = None;
         for (&other, held) in &mut self.held {
             if other != slot && threads[other].process == process {
-                held.sightings.extend(visit.is_own.then(|| (id, visit.place.clone())));
-                ambush = ambush.or((held.is_ambush && now_ns < held.during_ns.end).then_some(other));
+                let has_room = held.sightings.len() < OTHERS_MAX || held.sightings.contains_key(&id);
+                held.sightings.extend((visit.is_own && has_room).then(|| (id, visit.place.clone())));
+                ambush =
+                    ambush.or((held.kind == Kind::Ambush && now_ns < held.during_ns.end).then_some(other));
             }
         }
-        if self.left_ns(now_ns, true) < BRIEF_NS.start || self.is_held(slot) {
+        if visit.watched.is_some() {
+            return Verdict::Open(visit);
+        } else if self.left_ns(now_ns, true) < BRIEF_NS.start || self.is_held(slot) {
             return Verdict::Continues;
         }
         let is_held = match (ambush, self.focus()) {
@@ -354,6 +390,7 @@ impl Holds {
             }
             (_, Some(focus)) if focus.is_exclusive => false,
             _ if self.is_awaited => self.consider_awaited_hold(threads, visit),
+            _ if self.is_strategy_busy(threads) => false,
             _ => return Verdict::Open(visit),
         };
         if is_held { Verdict::Held } else { Verdict::Continues }
@@ -391,6 +428,9 @@ impl Holds {
         assert!(!self.is_held(slot), "a thread has one hold at a time");
         threads.shared.end_turn(Phase::READY, 0, now_ns + duration_ns);
         self.contended.remove(&threads[slot].id);
+        if let Some(places) = self.places.get_mut(&threads[slot].process) {
+            places.keep(threads[slot].tracee);
+        }
         self.count += 1;
         self.repaid_ns = self.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
         // A wait that began before the latest switch leads to no request.
@@ -398,7 +438,7 @@ impl Holds {
         let held = Held {
             number: self.count,
             during_ns: now_ns..now_ns + duration_ns,
-            is_ambush: false,
+            kind: Kind::Timed,
             gil: (!visit.gil.is_empty()).then_some(Handover::Awaited(timeouts)),
             visit,
             others_ns: description::cpu_times_of_rivals(threads, slot),
@@ -408,7 +448,7 @@ impl Holds {
     }
 
     fn begin_ambush(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) {
-        self.begin_hold(threads, visit, duration_ns).is_ambush = true;
+        self.begin_hold(threads, visit, duration_ns).kind = Kind::Ambush;
         self.provoke(threads, threads.running().process);
     }
 

@@ -70,6 +70,14 @@ impl Spin {
     fn new(tracee: Tracee, point: u64, period: usize, slices: u32) -> Self {
         Self { point, code: tracee.read_words(point).ok(), period, slices, parks: 0, misses: 0, stops: 0 }
     }
+
+    /// The instructions after the loop may have gained or lost a breakpoint.
+    fn has_same_code(&self, tracee: Tracee) -> bool {
+        let bytes =
+            |words: Option<[u64; 2]>| words.unwrap_or_default().into_iter().flat_map(u64::to_le_bytes);
+        let mut pairs = bytes(self.code).zip(bytes(tracee.read_words(self.point).ok()));
+        pairs.all(|(old, new)| old == new || arch::TRAP_OPCODES.iter().any(|it| [old, new].contains(it)))
+    }
 }
 
 impl Probe {
@@ -145,7 +153,7 @@ impl Stepper {
         let task = self.task_mut();
         task.spin.take_if(|spin| {
             spin.stops += 1;
-            spin.stops > STOPS_MAX || tracee.read_words(spin.point).ok() != spin.code
+            spin.stops > STOPS_MAX || !spin.has_same_code(tracee)
         });
         let Some(spin) = task.spin else { return Pursuit::default() };
         // A fixed point could be one at which the thread holds the lock that the others need.

@@ -1,4 +1,4 @@
-//! What the [`places`](super::places) report to the [holds](super::preemption).
+//! What the [`places`](super::places) and the [holds](super::preemption) tell each other.
 
 #![cfg_attr(
     not(all(target_arch = "x86_64", feature = "preemption")),
@@ -7,13 +7,26 @@
 
 use std::ops::Range;
 
-use crate::Notice;
+use crate::{Notice, Strategy};
 
 /// What the stepper must do for the places of a process, which cannot run it or reach the user themselves.
 pub(super) enum Errand {
     Tell(Notice),
     /// Map memory for code and data at exactly these addresses.
     Map(Range<u64>),
+}
+
+/// The places that should trap at every visit.
+#[derive(Clone, Copy)]
+pub(super) struct Interest {
+    pub(super) strategy: Strategy,
+    pub(super) seed: u64,
+    /// A place is among them with a chance of its weight in so many.
+    pub(super) odds: u64,
+    /// They are watched for so many visits. A large program would spend them all on its start, so it gets as
+    /// many again once `second_start` of its functions have run.
+    pub(super) visits: u64,
+    pub(super) second_start: u64,
 }
 
 /// What a stop for SIGTRAP means.
@@ -36,6 +49,8 @@ pub(super) struct Visit {
     pub(super) is_in_package: bool,
     /// 0 for a rare place. It grows with the square root of the earlier visits.
     pub(super) familiarity: u64,
+    /// If the place is one of an [`Interest`], the strategy and the address.
+    pub(super) watched: Option<(Strategy, u64)>,
     /// The address and the value of the memory that the next instruction updates without a lock.
     pub(super) update: Option<(u64, Vec<u8>)>,
     /// The memory that contains the GIL, if the thread has one.

@@ -63,6 +63,7 @@ impl Shared {
             number::CLOCK_NANOSLEEP => self.sleep(first as i32, second & 1 == 1, third, memory),
             number::SCHED_YIELD => {
                 self.charge_poll();
+                self.thread().priority.set(super::priority::LAST);
                 self.end_turn(Phase::RETURNING, 0, 0);
                 Ok(None)
             }

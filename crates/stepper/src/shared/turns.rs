@@ -8,13 +8,32 @@ use super::idling::FREE_FILE_CALLS;
 use super::quick::number;
 use super::{NEVER, Phase, Shared};
 
+pub(crate) mod priority {
+    /// Of a thread that has not been given another one, so that it runs until it is.
+    pub(crate) const FIRST: u64 = u64::MAX;
+    /// Of a thread that has yielded.
+    pub(crate) const LAST: u64 = 0;
+}
+
 impl Shared {
-    /// Chooses a thread that can run.
+    /// Chooses a thread that can run. While there are priorities, it has the highest one.
     pub(crate) fn pick(&self) -> Option<usize> {
         let now_ns = self.clock.now();
-        let mut ready = self.threads().iter().enumerate().filter(|(_, thread)| thread.due_ns.get() <= now_ns);
+        let ready = self.threads().iter().enumerate().filter(|(_, thread)| thread.due_ns.get() <= now_ns);
+        let least =
+            if self.has_priorities() { ready.clone().map(|it| it.1.priority.get()).max()? } else { 0 };
+        let mut ready = ready.filter(|(_, thread)| thread.priority.get() >= least);
         let count = ready.clone().count() as u64;
         ready.nth(if count > 1 { self.schedule.below(count) as usize } else { 0 }).map(|(slot, _)| slot)
+    }
+
+    pub(crate) fn has_priorities(&self) -> bool {
+        self.clock.now() < self.priorities_end_ns.get()
+    }
+
+    pub(crate) fn begin_priorities(&self, duration_ns: u64) {
+        self.priorities_end_ns.set(self.clock.now() + duration_ns);
+        self.threads().iter().for_each(|thread| thread.priority.set(priority::FIRST));
     }
 
     pub(crate) fn next_due(&self) -> u64 {

@@ -343,6 +343,7 @@ impl<'a> Stages<'a> {
         if let (Some(preemption), Some(attempt)) = (&mut preemption, Attempt::of(&self.case)) {
             preemption.seed = attempt.seed;
             preemption.focus = attempt.focus;
+            preemption.strategy = attempt.strategy;
         }
         self.tester
             .cluster()

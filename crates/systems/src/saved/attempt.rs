@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 use ovid_cluster::{Kind, SECONDS_MAX};
-use ovid_engine::Focus;
+use ovid_engine::{Focus, Strategy};
 use ovid_search::{Case, Selection};
 
 use super::failure::Failure;
@@ -92,6 +92,7 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
         ends_early: style == Style::Brief && !session.subject.test.has_checks(),
         keeps_hosts: rng.below(4) == 0,
         tolerance: tolerance(is_faithful, turn, rng),
+        strategy: if turn % 2 == 1 { Strategy::of_seed(saved.seed) } else { Strategy::Delays },
         focus: failure.hold.as_ref().map(|hold| focus(hold, turn, rng)),
         faults,
     };

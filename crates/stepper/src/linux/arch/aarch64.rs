@@ -237,6 +237,8 @@ pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
 pub(super) const VDSO_CALLS: [(&str, &[u8]); 0] = [];
 pub(super) const TRAP_CALL_END: u64 = 12;
 pub(super) const BREAKPOINT: (&[u8], u64) = (&[0, 0, 0x20, 0xd4], 0);
+/// There are neither holds nor coverage.
+pub(super) const TRAP_OPCODES: &[u8] = &[];
 pub(super) const TIME_PADDING: &[u64] = &[];
 
 const NT_PRFPREG: usize = 2;

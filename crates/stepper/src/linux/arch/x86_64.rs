@@ -286,6 +286,8 @@ pub(super) const VDSO_CALLS: [(&str, &[u8]); 1] =
 pub(super) const TRAP_CALL_END: u64 = 10;
 /// The instruction, and how far past its start the thread stops.
 pub(super) const BREAKPOINT: (&[u8], u64) = (&[0xcc], 1);
+/// What holds and coverage put in place of an instruction's first byte: `int3` and two invalid opcodes.
+pub(super) const TRAP_OPCODES: &[u8] = &[0xcc, 0x06, 0x07];
 /// The words that follow each time in `struct semid64_ds`.
 pub(super) const TIME_PADDING: &[u64] = &[0];
 

@@ -15,6 +15,7 @@ use crate::files::PAGE;
 use crate::host::call::{self, Call};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
+use crate::linux::places::Originals;
 use crate::linux::{Stepper, arch};
 use crate::shared::VECTOR_WORDS;
 
@@ -26,7 +27,7 @@ pub(super) struct Scene {
     /// Whether it has written to more than the free part of a stack.
     has_assignment: bool,
     /// The code under the breakpoints for holds.
-    originals: SortedMap<(i32, u64), u8>,
+    originals: Vec<(i32, Originals)>,
     pub(super) executable: Rc<Path>,
     pub(super) now_ns: u64,
     auxiliary_vector: Range<u64>,
@@ -78,7 +79,7 @@ impl Scene {
             threads,
             writes: SortedMap::new(),
             has_assignment: false,
-            originals: stepper.observers.replaced_code().into_iter().collect(),
+            originals: stepper.observers.originals(),
             executable: Rc::clone(&process.executable),
             now_ns: stepper.shared.clock.now(),
             auxiliary_vector: process.auxiliary_vector.clone(),
@@ -111,10 +112,11 @@ impl Scene {
             buffer[done..][..count].copy_from_slice(&bytes);
             done += count;
         }
-        for layer in [&self.originals, &self.writes] {
-            for (&(_, at), &byte) in layer.range((process, address)..(process, address + done as u64)) {
-                buffer[(at - address) as usize] = byte;
-            }
+        if let Some((_, originals)) = self.originals.iter().find(|it| it.0 == process) {
+            originals.show(address, &mut buffer[..done]);
+        }
+        for (&(_, at), &byte) in self.writes.range((process, address)..(process, address + done as u64)) {
+            buffer[(at - address) as usize] = byte;
         }
         done
     }
@@ -137,9 +139,10 @@ impl Scene {
         for thread in &mut self.threads {
             thread.tracee = tracee(thread.process)?;
         }
-        for ((process, address), byte) in
-            [&mut self.originals, &mut self.writes].into_iter().flat_map(std::mem::take)
-        {
+        for (process, originals) in std::mem::take(&mut self.originals) {
+            originals.restore(tracee(process)?);
+        }
+        for ((process, address), byte) in std::mem::take(&mut self.writes) {
             tracee(process)?.patch(address, &[byte])?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use crate::host::call::{self, Call};
 use crate::host::paths::Target;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::agents::{self, Answer, Choice};
-use crate::linux::places::Places;
+use crate::linux::places::{Probes, Subject};
 use crate::linux::preemption::{Verdict, must_keep_places};
 use crate::linux::spinning::Pursuit;
 use crate::linux::storage::FileUse;
@@ -44,6 +44,9 @@ impl Stepper {
 
     /// The waits are up to date, and a thread is about to be chosen.
     pub(in crate::linux) fn on_choice_begins(&mut self) {
+        if let Some(process) = self.observers.holds.take_newly_threaded() {
+            tend_places(self, process);
+        }
         let (observers, threads) = self.observed();
         observers.holds.hand_over_gil(threads);
     }
@@ -90,6 +93,9 @@ impl Stepper {
 
     /// Returns whether only an observer needs the stop.
     pub(in crate::linux) fn on_stop(&mut self, tracee: Tracee, status: c_int) -> bool {
+        if self.observers.probes.may_cause(self.task().process, status) && with_probes(self, Probes::visit) {
+            return true;
+        }
         let Some(log) = &mut self.observers.call_log else { return false };
         let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
         log.note_stop(threads, &self.host, tracee, status)
@@ -195,6 +201,9 @@ impl Stepper {
 impl Stepper {
     /// Returns the real file to open instead of `name`, if any.
     pub(in crate::linux) fn on_open(&mut self, name: &[u8]) -> Result<Option<PathBuf>, Errno> {
+        if self.observers.probes.awaits(self.task().process, name) {
+            with_probes(self, Probes::start_java);
+        }
         let language = self.process().language;
         let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
         self.observers.agents.redirect_import(threads, language, &self.private, name)
@@ -222,8 +231,10 @@ impl Stepper {
         let (parent, child) = (self.task().process, self.tasks[&slot].process);
         if parent == child {
             self.observers.agents.add_thread(self.current, slot);
+            self.observers.holds.note_thread(parent);
         } else {
             self.observers.holds.inherit_places(parent, child);
+            self.observers.probes.inherit(parent, child);
         }
     }
 
@@ -252,6 +263,7 @@ impl Stepper {
             observers.holds.end_hold(threads, slot);
         }
         observers.holds.forget_places(process);
+        observers.probes.forget(process);
     }
 
     /// It has lost its threads, apart from one that has executed a program.
@@ -259,6 +271,15 @@ impl Stepper {
         let (observers, threads) = self.observed();
         observers.agents.forget_program(threads, process);
         review_agents(self);
+    }
+
+    /// The memory of the running thread's new program is ready.
+    pub(in crate::linux) fn on_image_prepared(&mut self) {
+        if self.failure.is_none()
+            && let Err(error) = begin_probes(self)
+        {
+            self.fail(error);
+        }
     }
 
     /// The running thread is at the first instruction of a program, unless it has died on the way there.
@@ -275,13 +296,12 @@ impl Stepper {
 /// Moves the places of a process on. None of its threads may be running.
 fn tend_places(stepper: &mut Stepper, process: i32) {
     let Some(tracee) = stepper.processes.get(process).map(|it| it.tracee) else { return };
-    let holds = &stepper.observers.holds;
     if must_keep_places(stepper.threads(), process) {
         return;
     }
-    if holds.lacks_places(process) {
-        let places = Places::of(tracee, &stepper.host.view, &stepper.executable_of(tracee), holds.focus());
-        stepper.observers.holds.add_places(process, places);
+    if stepper.observers.holds.lacks_places(process) {
+        let executable = stepper.executable_of(tracee);
+        stepper.observers.holds.find_places(process, tracee, &stepper.host.view, &executable);
     }
     let (observers, threads) = stepper.observed();
     match observers.holds.arm_places(threads, process, tracee) {
@@ -294,6 +314,37 @@ fn tend_places(stepper: &mut Stepper, process: i32) {
     }
     let (observers, threads) = stepper.observed();
     observers.holds.arm_focus(threads, process, tracee);
+}
+
+fn begin_probes(stepper: &mut Stepper) -> Result<(), TraceError> {
+    let Some(memory) = Probes::needs(stepper.process().language) else { return Ok(()) };
+    let (process, tracee) = (stepper.task().process, stepper.task().tracee);
+    let Range { start, end } = stepper.process().auxiliary_vector;
+    let vector = tracee.read(start, (end - start) as usize).unwrap_or_default();
+    let words: Vec<_> = vector.as_chunks().0.iter().map(|&it| u64::from_ne_bytes(it)).collect();
+    let Some(&[_, entry]) = words.as_chunks().0.iter().find(|it| it[0] == libc::AT_ENTRY) else {
+        return Ok(());
+    };
+    let has_memory = !memory.is_empty() && map_exactly(stepper, tracee, memory.clone());
+    if !stepper.tasks.contains_key(&stepper.current) {
+        return Ok(());
+    } else if !memory.is_empty() {
+        stepper.insist(call::leave_kernel(tracee, stepper.saved_registers(stepper.current)))?;
+    }
+    stepper.observers.probes.begin(process, tracee, entry, has_memory);
+    Ok(())
+}
+
+/// For the process of the running thread.
+fn with_probes<T>(stepper: &mut Stepper, work: fn(&mut Probes, &Subject<'_>) -> T) -> T {
+    let mut probes = std::mem::take(&mut stepper.observers.probes);
+    let (process, tracee) = (stepper.task().process, stepper.task().tracee);
+    let (executable, folder) = (|| stepper.executable_of(tracee), || stepper.first_directory());
+    let subject =
+        Subject { process, tracee, view: &stepper.host.view, executable: &executable, folder: &folder };
+    let result = work(&mut probes, &subject);
+    stepper.observers.probes = probes;
+    result
 }
 
 /// Returns false if the addresses are in use.

@@ -13,6 +13,7 @@ use ovid_sorted::{SortedMap, SortedSet};
 
 use super::hotspot::{self, HotSpot};
 use super::python::{self, Python};
+use super::watch::Watch;
 use super::{Table, read_word};
 use crate::Focus;
 use crate::host::tracee::Tracee;
@@ -199,6 +200,7 @@ impl Counters {
     pub(super) fn visit(
         &mut self,
         tracee: Tracee,
+        watch: &mut Watch,
         registers: &mut user_regs_struct,
         random: &Random,
     ) -> Trap {
@@ -216,11 +218,17 @@ impl Counters {
         registers.rip = handler;
         let visit = match self.interpreter.clone() {
             Interpreter::Python(python) => python.locate(tracee, registers, opcode),
-            Interpreter::HotSpot(jvm) => match self.locate_in_java(&jvm, tracee, registers) {
+            Interpreter::HotSpot(jvm) => match self.locate_in_java(&jvm, tracee, watch, registers) {
                 Some((place, is_own)) => Visit { place, is_own, ..Visit::default() },
                 None => return Trap::Passed,
             },
         };
+        if matches!(self.interpreter, Interpreter::HotSpot(_))
+            && let Some(watched) = watch.count_visit(registers.r13)
+        {
+            let _ = tracee.write(COUNTERS + 2 * index, &[0, 0]);
+            return Trap::Place(Visit { watched: Some(watched), ..visit });
+        }
         let visits = self.visits.get(&index).copied().unwrap_or_else(|| self.first_value(index).into());
         let value = countdown(visits, self.stride() * if visit.is_own { 1 } else { LIBRARY_FACTOR }, random);
         if self.focused.len() < ENTRIES_MAX && self.focus.is_some_and(|it| it.covers(&visit.place)) {
@@ -245,6 +253,7 @@ impl Counters {
         &mut self,
         jvm: &HotSpot,
         tracee: Tracee,
+        watch: &mut Watch,
         registers: &user_regs_struct,
     ) -> Option<(String, bool)> {
         let method = jvm.running_method(tracee, &mut self.known, registers)?;
@@ -253,7 +262,23 @@ impl Counters {
             self.methods_with_places += u64::from(has_places);
             let first = method.code.start % JAVA_COUNTERS;
             let indexes = first..JAVA_COUNTERS.min(first + (method.code.end - method.code.start));
-            let values = indexes.map(|index| if has_places { self.first_value(index) } else { INERT });
+            if method.is_own() {
+                watch.note_discovery();
+            }
+            let bytecodes =
+                method.is_own().then(|| tracee.read(method.code.start, indexes.clone().count()).ok());
+            let bytecodes = bytecodes.flatten().unwrap_or_default();
+            let values = indexes.enumerate().map(|(at, index)| {
+                // An operand that looks like such a bytecode is offered in vain.
+                let is_place = bytecodes.get(at).is_some_and(|&it| hotspot::may_share_data(it));
+                if is_place && watch.offer(method.code.start + at as u64, JAVA_WEIGHT) {
+                    0
+                } else if has_places {
+                    self.first_value(index)
+                } else {
+                    INERT
+                }
+            });
             let _ =
                 tracee.write(COUNTERS + 2 * first, &values.flat_map(u16::to_le_bytes).collect::<Vec<_>>());
             return None;
@@ -302,6 +327,7 @@ const PYTHON_COUNTERS: u64 = 1 << 14;
 const JAVA_COUNTERS: u64 = 1 << 24;
 const PYTHON_STRIDE: u64 = 16;
 const JAVA_STRIDE: u64 = 4;
+const JAVA_WEIGHT: u8 = 3;
 const LIBRARY_FACTOR: u64 = 8;
 const ENTRIES_MAX: usize = 1 << 18;
 const RECENT_COUNTERS: usize = 256;

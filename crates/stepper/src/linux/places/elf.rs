@@ -11,14 +11,14 @@ use std::rc::Rc;
 use object::{LittleEndian, Object as _, ObjectSection as _, ObjectSymbol as _, ReadCache};
 use ovid_sorted::SortedMap;
 
-use super::executable::Executable;
+use super::executable::{Executable, Mapped};
 use crate::linux::elf::{first_address, open, parse, table, text_at};
 use crate::maps::Mapping;
 
 pub(super) struct Loaded {
     elf: Rc<Elf>,
     /// What the loader has added to the file's addresses.
-    pub(super) bias: u64,
+    bias: u64,
 }
 
 struct Elf {
@@ -59,8 +59,13 @@ impl Loaded {
         self.in_process(self.elf.sections.get(name)?)
     }
 
-    pub(super) fn executable(&self) -> Option<Rc<Executable>> {
-        self.elf.executable.get_or_init(|| Executable::parse(&self.elf.file).map(Rc::new)).clone()
+    /// `None` unless it has functions of its own.
+    pub(super) fn code(&self) -> Option<Mapped> {
+        let file = self
+            .elf
+            .executable
+            .get_or_init(|| Executable::parse(&self.elf.file, self.elf.identity).map(Rc::new));
+        Some(Mapped { file: file.clone().filter(|it| it.bytes() > 0)?, bias: self.bias })
     }
 
     fn in_process(&self, range: &Range<u64>) -> Option<Range<u64>> {
@@ -97,7 +102,7 @@ impl Elf {
     }
 }
 
-const FILES_MAX: usize = 8;
+const FILES_MAX: usize = 24;
 const EXPORTS_MAX: usize = 200_000;
 /// No longer name is ever looked up.
 const KEY_BYTES_MAX: usize = 48;

@@ -10,17 +10,29 @@ use object::{LittleEndian, Object as _, ObjectSection as _, ObjectSymbol as _, R
 use ovid_sorted::SortedMap;
 
 use super::instructions::{self, Callee, Place};
+use super::text::Site;
 use super::{describe, go};
 use crate::Focus;
 use crate::linux::elf::{self, Lines};
 
+/// A file in a process.
+#[derive(Clone)]
+pub(super) struct Mapped {
+    pub(super) file: Rc<Executable>,
+    /// What the loader has added to the file's addresses.
+    pub(super) bias: u64,
+}
+
 /// All addresses are the file's.
 pub(super) struct Executable {
     file: Rc<File>,
+    /// Tells it from other files, and from its other versions.
+    pub(super) identity: [u64; 5],
     /// An address minus its position in the file.
     text_shift: u64,
     /// In the order of their addresses, without overlaps.
     functions: Vec<Function>,
+    is_inspected: bool,
     go: Option<go::Table>,
     lines: OnceCell<Option<Lines>>,
     descriptions: RefCell<SortedMap<u64, String>>,
@@ -34,11 +46,27 @@ struct Function {
     offset: u64,
     /// Empty if `Executable::go` has it.
     name: String,
+    is_container: bool,
     places: OnceCell<Vec<Place>>,
 }
 
+impl Mapped {
+    pub(super) fn site(&self, place: Place) -> Site {
+        (place.address.wrapping_add(self.bias), place.first_byte)
+    }
+
+    /// The place at an address of the process, and its offset.
+    pub(super) fn place_at(&self, address: u64) -> Option<(Place, u64)> {
+        let address = address.wrapping_sub(self.bias);
+        let function = self.file.function_at(address)?;
+        let places = self.file.places(function);
+        let index = places.binary_search_by_key(&address, |place| place.address).ok()?;
+        Some((places[index], function.offset_of(address)))
+    }
+}
+
 impl Executable {
-    pub(super) fn parse(file: &Rc<File>) -> Option<Self> {
+    pub(super) fn parse(file: &Rc<File>, identity: [u64; 5]) -> Option<Self> {
         let cache = ReadCache::new(&**file);
         let parsed = elf::parse(&cache)?;
         let section = parsed.section_by_name(".text")?;
@@ -53,26 +81,30 @@ impl Executable {
         let mut own: Vec<_> = Vec::new();
         let go = go::Table::parse(&parsed, || Some(symbols().find(|it| it.1 == "runtime.text")?.0.start));
         match &go {
-            Some(table) => own.extend(table.own_functions().map(|range| (range, ""))),
+            Some(table) => own.extend(table.own_functions()),
             None => own.extend(symbols().filter(|(_, name)| is_own(name))),
         }
         own.sort_by_key(|(range, _)| range.start);
+        let is_inspected = own.iter().any(|(_, name)| INSPECTORS.iter().any(|it| name.starts_with(it)));
         let mut functions = Vec::new();
         let (mut end, mut offset) = (text.start, 0);
         for (range, name) in own.into_iter().take(FUNCTIONS_MAX) {
             let bytes = range.end.saturating_sub(range.start);
             if range.start >= end && range.end <= text.end && (1..FUNCTION_BYTES_MAX).contains(&bytes) {
                 end = range.end;
-                let name = name.chars().take(80).collect();
-                functions.push(Function { range, offset, name, places: OnceCell::new() });
+                let is_container = go.is_some() && go::is_container(name);
+                let name = name.chars().take(if go.is_some() { 0 } else { 80 }).collect();
+                functions.push(Function { range, offset, name, is_container, places: OnceCell::new() });
                 offset += bytes;
             }
         }
         let text_shift = text.start.wrapping_sub(section.file_range()?.0);
         Some(Self {
             file: Rc::clone(file),
+            identity,
             text_shift,
             functions,
+            is_inspected,
             go,
             lines: OnceCell::new(),
             descriptions: RefCell::default(),
@@ -85,11 +117,34 @@ impl Executable {
         self.functions.last().map_or(0, |it| it.offset + (it.range.end - it.range.start))
     }
 
+    pub(super) fn function_count(&self) -> usize {
+        self.functions.len()
+    }
+
+    /// The index of the function that has an offset.
+    pub(super) fn function_with(&self, offset: u64) -> usize {
+        self.functions.partition_point(|it| it.offset <= offset) - 1
+    }
+
+    /// The indexes of the functions that begin at these offsets.
+    pub(super) fn functions_within(&self, offsets: Range<u64>) -> Range<usize> {
+        let first_from = |offset| self.functions.partition_point(|it| it.offset < offset);
+        first_from(offsets.start)..first_from(offsets.end)
+    }
+
+    pub(super) fn offsets_of(&self, functions: Range<usize>) -> Range<u64> {
+        let start = |index: usize| self.functions.get(index).map_or(self.bytes(), |it| it.offset);
+        start(functions.start)..start(functions.end)
+    }
+
+    pub(super) fn places_of(&self, functions: Range<usize>) -> impl Iterator<Item = Place> {
+        self.functions[functions].iter().flat_map(|it| self.places(it)).copied()
+    }
+
     /// The places within `offsets` of the function that has the offset `at`.
     pub(super) fn places_near(&self, at: u64, offsets: &Range<u64>) -> impl Iterator<Item = &Place> + Clone {
-        let function = &self.functions[self.functions.partition_point(|it| it.offset <= at) - 1];
-        let places = function.places.get_or_init(|| self.decode(&function.range));
-        places.iter().filter(|place| offsets.contains(&function.offset_of(place.address)))
+        let function = &self.functions[self.function_with(at)];
+        self.places(function).iter().filter(|place| offsets.contains(&function.offset_of(place.address)))
     }
 
     /// The places that a focus covers, in the order of their addresses. In a large program, it misses lines
@@ -101,7 +156,7 @@ impl Executable {
             let functions = self.functions.iter().filter(|it| {
                 self.bytes() <= SMALL_BYTES_MAX || whole_file.covers(&self.describe(it.range.start))
             });
-            let places = functions.flat_map(|it| it.places.get_or_init(|| self.decode(&it.range)));
+            let places = functions.flat_map(|it| self.places(it));
             (focus, places.filter(|it| focus.covers(&self.describe(it.address))).copied().collect())
         };
         let mut latest = self.focused.borrow_mut();
@@ -109,12 +164,25 @@ impl Executable {
         Rc::clone(&latest.get_or_insert_with(find).1)
     }
 
-    /// The place at an address, and its offset.
-    pub(super) fn place_at(&self, address: u64) -> Option<(Place, u64)> {
-        let function = self.function_at(address)?;
-        let places = function.places.get_or_init(|| self.decode(&function.range));
-        let index = places.binary_search_by_key(&address, |place| place.address).ok()?;
-        Some((places[index], function.offset_of(address)))
+    /// Whether the program disassembles its own functions, and would see their breakpoints.
+    pub(super) fn is_inspected(&self) -> bool {
+        self.is_inspected
+    }
+
+    pub(super) fn go(&self) -> Option<&go::Table> {
+        self.go.as_ref()
+    }
+
+    pub(super) fn dwarf(&self) -> Option<gimli::Dwarf<elf::Reader>> {
+        elf::dwarf(&self.file)
+    }
+
+    /// The addresses and the bytes of the function that has an address.
+    pub(super) fn code_at(&self, address: u64) -> Option<(Range<u64>, Vec<u8>)> {
+        let range = self.function_at(address)?.range.clone();
+        let mut code = vec![0; (range.end - range.start) as usize];
+        self.file.read_exact_at(&mut code, range.start.wrapping_sub(self.text_shift)).ok()?;
+        Some((range, code))
     }
 
     pub(super) fn polling_functions(&self) -> &[u64] {
@@ -123,7 +191,7 @@ impl Executable {
 
     /// Whether the code is a library's container, which matters only if the program's own code has called it.
     pub(super) fn is_container(&self, address: u64) -> bool {
-        self.go.as_ref().and_then(|table| table.name_at(address)).is_some_and(go::is_container)
+        self.function_at(address).is_some_and(|it| it.is_container)
     }
 
     pub(super) fn contains(&self, address: u64) -> bool {
@@ -168,13 +236,16 @@ impl Executable {
         self.functions.get(index).filter(|it| it.range.contains(&address))
     }
 
+    fn places<'a>(&self, function: &'a Function) -> &'a [Place] {
+        function.places.get_or_init(|| self.decode(&function.range))
+    }
+
     fn decode(&self, range: &Range<u64>) -> Vec<Place> {
-        let mut code = vec![0; (range.end - range.start) as usize];
-        if self.file.read_exact_at(&mut code, range.start.wrapping_sub(self.text_shift)).is_err() {
-            return Vec::new();
-        }
-        let name = |callee| self.go.as_ref()?.name_at(callee);
-        instructions::places(&code, range.start, |callee| name(callee).map_or(Callee::Other, go::classify))
+        let Some((_, code)) = self.code_at(range.start) else { return Vec::new() };
+        instructions::places(&code, range.start, |callee| match self.function_at(callee) {
+            Some(function) if !function.is_container => Callee::Own,
+            _ => self.go.as_ref().map_or(Callee::Other, |table| table.classify(callee)),
+        })
     }
 }
 
@@ -193,6 +264,9 @@ fn is_own(symbol: &str) -> bool {
     (is_mangled || !symbol.starts_with('_')) && !parts.iter().chain(&of_rust).any(|it| symbol.contains(it))
 }
 
+/// How the functions of libraries begin that replace others for a test, or check their integrity.
+const INSPECTORS: [&str; 4] =
+    ["github.com/bytedance/mockey", "github.com/tencent/goom", "BORINGSSL_integrity_test", "FIPS_incore"];
 const FUNCTION_BYTES_MAX: u64 = 1 << 20;
 const SMALL_BYTES_MAX: u64 = 256 << 10;
 const DESCRIPTIONS_MAX: usize = 50_000;

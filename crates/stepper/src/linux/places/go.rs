@@ -1,10 +1,11 @@
 //! Go's table of functions and lines, which even a stripped program has. The format is that of Go 1.18 and
 //! later: see `pcHeader` and `_func` in the package `runtime`.
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::ops::Range;
 
 use object::{Object as _, ObjectSection as _};
+use ovid_sorted::SortedMap;
 
 use super::describe;
 use super::instructions::Callee;
@@ -21,6 +22,7 @@ pub(super) struct Table {
     /// Pairs of a function's start and the position of its record. The last pair ends the last function.
     index: Range<usize>,
     polling: OnceCell<Vec<u64>>,
+    callees: RefCell<SortedMap<u64, Callee>>,
 }
 
 impl Table {
@@ -54,15 +56,16 @@ impl Table {
             values,
             index,
             polling: OnceCell::new(),
+            callees: RefCell::default(),
         })
     }
 
-    pub(super) fn own_functions(&self) -> impl Iterator<Item = Range<u64>> {
+    pub(super) fn own_functions(&self) -> impl Iterator<Item = (Range<u64>, &str)> {
         self.pairs().windows(2).filter_map(|pairs| {
             let (start, record) = self.decode(pairs[0]);
             let name = self.name(record)?;
             let is_own = is_container(name) || !is_standard(name) && name.rsplit('.').next() != Some("init");
-            is_own.then(|| start..self.decode(pairs[1]).0)
+            is_own.then(|| (start..self.decode(pairs[1]).0, name))
         })
     }
 
@@ -75,16 +78,16 @@ impl Table {
         })
     }
 
-    pub(super) fn name_at(&self, address: u64) -> Option<&str> {
-        self.name(self.function_at(address)?.1)
+    /// What calling a function of the standard library means. A few get most of the calls.
+    pub(super) fn classify(&self, address: u64) -> Callee {
+        let find = || Some(classify(self.name(self.function_at(address)?.1)?));
+        *self.callees.borrow_mut().entry(address).or_insert_with(|| find().unwrap_or(Callee::Other))
     }
 
     /// Code that was inlined from the standard library, such as `Lock`, gets the line that has led there.
     pub(super) fn describe(&self, address: u64) -> Option<String> {
         let (start, record) = self.function_at(address)?;
-        let unit = self.number(record + 32)?;
-        let file =
-            |number: usize| text_at(&self.bytes, self.files + self.number(self.units + 4 * (unit + number))?);
+        let file = |number| self.file(record, number);
         let files = self.runs(self.number(record + 20)?, start).take_while(|(run, _)| run.start <= address);
         let folder = |number| file(number).map(|path| path.rsplit_once('/').unwrap_or_default().0);
         let home = folder(files.clone().next()?.1);
@@ -93,6 +96,21 @@ impl Table {
         let (_, line) =
             self.runs(self.number(record + 24)?, start).find(|(run, _)| run.contains(&address))?;
         Some(describe(file(number)?, line as u64, self.name(record)?.rsplit('/').next()?))
+    }
+
+    /// Each address in a function at which the line changes, with the file and the line from there on.
+    pub(super) fn lines(&self, function: u64) -> Option<impl Iterator<Item = (u64, &str, u32)>> {
+        let (start, record) = self.function_at(function)?;
+        let mut files = self.runs(self.number(record + 20)?, start).peekable();
+        Some(self.runs(self.number(record + 24)?, start).map_while(move |(run, line)| {
+            while files.next_if(|it| it.0.end <= run.start).is_some() {}
+            Some((run.start, self.file(record, files.peek()?.1)?, line as u32))
+        }))
+    }
+
+    fn file(&self, record: usize, number: usize) -> Option<&str> {
+        let unit = self.number(record + 32)?;
+        text_at(&self.bytes, self.files + self.number(self.units + 4 * (unit + number))?)
     }
 
     /// Decodes a table from addresses to values, as `runtime.step` does.
@@ -137,8 +155,7 @@ pub(super) fn is_container(name: &str) -> bool {
     CONTAINERS.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// What calling a function means.
-pub(super) fn classify(name: &str) -> Callee {
+fn classify(name: &str) -> Callee {
     let in_runtime = |prefixes: &[&str]| {
         name.strip_prefix("runtime.").is_some_and(|name| prefixes.iter().any(|it| name.starts_with(it)))
     };

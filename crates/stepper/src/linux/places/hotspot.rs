@@ -10,7 +10,7 @@ use libc::user_regs_struct;
 use ovid_sorted::{SortedMap, SortedSet};
 
 use super::elf::Loaded;
-use super::{Table, describe, read_text, read_word};
+use super::{STUB_MEMORY, Table, describe, read_text, read_word};
 use crate::host::tracee::Tracee;
 
 pub(super) struct HotSpot {
@@ -31,7 +31,7 @@ pub(super) struct Known {
 pub(super) struct Method {
     /// The addresses of its `ConstMethod`, its `ConstantPool` and its bytecodes.
     constants: u64,
-    pool: u64,
+    pub(super) pool: u64,
     pub(super) code: Range<u64>,
     class: Rc<str>,
 }
@@ -42,7 +42,7 @@ impl Method {
     }
 
     /// The JVM names its generated classes after an address.
-    fn is_own(&self) -> bool {
+    pub(super) fn is_own(&self) -> bool {
         !["java/", "javax/", "jdk/", "sun/", "com/sun/"].iter().any(|it| self.class.starts_with(it))
             && !self.class.contains("$$Lambda")
     }
@@ -94,7 +94,8 @@ impl HotSpot {
         });
         let tables = addresses.collect::<SortedSet<_>>().into_iter().take(TABLES_MAX).map(|address| {
             let entries: [u64; 256] = tracee.read_words(address).ok()?;
-            entries.iter().all(|it| it.wrapping_sub(start) < length.into()).then_some((address, entries))
+            let is_handler = |it: &u64| it.wrapping_sub(start) < length.into() || STUB_MEMORY.contains(it);
+            entries.iter().all(is_handler).then_some((address, entries))
         });
         tables.collect()
     }
@@ -149,10 +150,21 @@ impl HotSpot {
         if let Some(method) = known.methods.get(&address).filter(|it| it.code.contains(&bytecode)) {
             return Some(method.clone());
         }
+        self.read_method(tracee, known, address, Some(bytecode))
+    }
+
+    fn read_method(
+        &self,
+        tracee: Tracee,
+        known: &mut Known,
+        address: u64,
+        bytecode: Option<u64>,
+    ) -> Option<Method> {
         let constants = self.field(tracee, address, "Method::_constMethod")?;
         let start = constants.checked_add(*self.layout.get("ConstMethod")?)?;
         let bytes = self.field(tracee, constants, "ConstMethod::_code_size")? & 0xffff;
-        let code = Some(start..start.checked_add(bytes)?).filter(|it| it.contains(&bytecode))?;
+        let code = Some(start..start.checked_add(bytes)?)
+            .filter(|code| bytecode.is_none_or(|it| code.contains(&it)))?;
         let pool = self.field(tracee, constants, "ConstMethod::_constants")?;
         if !known.classes.contains_key(&pool) {
             let class = self.field(tracee, pool, "ConstantPool::_pool_holder")?;
@@ -164,27 +176,53 @@ impl HotSpot {
         Some(method)
     }
 
+    /// All methods of a method's class.
+    pub(super) fn siblings(&self, tracee: Tracee, known: &mut Known, method: &Method) -> Vec<Method> {
+        let class = self.field(tracee, method.pool, "ConstantPool::_pool_holder");
+        let array = class.and_then(|it| self.field(tracee, it, "InstanceKlass::_methods")).unwrap_or(0);
+        let count = read_word(tracee, array, 0).unwrap_or(0) & 0xffff;
+        let addresses = (1..=count).filter_map(|index| read_word(tracee, array, 8 * index));
+        addresses.filter_map(|it| self.read_method(tracee, known, it, None)).collect()
+    }
+
+    /// The folder of a method's package, and the name of its file.
+    pub(super) fn source_path(&self, tracee: Tracee, method: &Method) -> Option<String> {
+        let folder = method.class.rfind('/').map_or("", |slash| &method.class[..=slash]);
+        Some(folder.to_owned() + &self.source_name(tracee, method)?)
+    }
+
+    fn source_name(&self, tracee: Tracee, method: &Method) -> Option<String> {
+        self.constant(
+            tracee,
+            method,
+            self.field(tracee, method.pool, "ConstantPool::_source_file_name_index")?,
+        )
+    }
+
+    fn constant(&self, tracee: Tracee, method: &Method, index: u64) -> Option<String> {
+        let offset = self.layout.get("ConstantPool")?.wrapping_add(8 * (index & 0xffff));
+        self.symbol(tracee, read_word(tracee, method.pool, offset)?)
+    }
+
     fn place(&self, tracee: Tracee, known: &mut Known, method: &Method, bytecode: u64) -> Rc<str> {
         let describe = || self.describe(tracee, method, bytecode).into();
         Rc::clone(known.places.entry(bytecode).or_insert_with(describe))
     }
 
     fn describe(&self, tracee: Tracee, method: &Method, bytecode: u64) -> String {
-        let constant = |index: u64| {
-            let offset = self.layout.get("ConstantPool")?.wrapping_add(8 * (index & 0xffff));
-            self.symbol(tracee, read_word(tracee, method.pool, offset)?)
-        };
+        let constant = |index| self.constant(tracee, method, index);
         let name = self.field(tracee, method.constants, "ConstMethod::_name_index").and_then(constant);
         let class = method.class.rsplit('/').next().unwrap_or_default();
-        let file =
-            self.field(tracee, method.pool, "ConstantPool::_source_file_name_index").and_then(constant);
-        let line = self.line(tracee, method, bytecode - method.code.start).and_then(|it| it.try_into().ok());
+        let file = self.source_name(tracee, method);
+        let lines = self.lines(tracee, method).unwrap_or_default().into_iter();
+        let line = lines.filter(|it| it.0 <= bytecode - method.code.start).max().map(|it| it.1.into());
         let function = format!("{class}.{}", name.unwrap_or_default());
         describe(file.as_deref().unwrap_or(class), line.unwrap_or(0), &function)
     }
 
-    /// The table of lines follows the bytecodes. See `CompressedLineNumberReadStream` in the JVM.
-    fn line(&self, tracee: Tracee, method: &Method, offset: u64) -> Option<i64> {
+    /// The offsets at which lines begin, and their numbers. The table follows the bytecodes. See
+    /// `CompressedLineNumberReadStream` in the JVM.
+    pub(super) fn lines(&self, tracee: Tracee, method: &Method) -> Option<Vec<(u64, u32)>> {
         let field = |name| self.field(tracee, method.constants, name);
         field("ConstMethod::_flags")
             .or_else(|| field("ConstMethod::_flags._flags"))
@@ -194,13 +232,13 @@ impl HotSpot {
         // Since version 20, numbers have no zero bytes.
         let lowest = i64::from(self.field(tracee, 0, "Abstract_VM_Version::_vm_major_version")? as u32 >= 20);
         let mut rest = table.into_iter().map(i64::from);
-        let (mut start, mut line, mut best) = (0, 0, None);
+        let (mut start, mut line, mut lines) = (0, 0, Vec::new());
         while let Some(byte) = rest.next().filter(|&it| it != 0) {
             start += if byte == 0xff { signed_number(&mut rest, lowest)? } else { byte >> 3 };
             line += if byte == 0xff { signed_number(&mut rest, lowest)? } else { byte & 7 };
-            best = best.max((start <= offset as i64).then_some((start, line)));
+            lines.extend(u64::try_from(start).ok().zip(u32::try_from(line).ok()));
         }
-        best.map(|(_, line)| line)
+        Some(lines)
     }
 
     fn symbol(&self, tracee: Tracee, address: u64) -> Option<String> {
@@ -234,16 +272,16 @@ fn signed_number(bytes: &mut impl Iterator<Item = i64>, lowest: i64) -> Option<i
 }
 
 pub(super) const NAME: &str = "Java";
-const METHOD_IN_FRAME: u64 = -24_i64 as u64;
+pub(super) const METHOD_IN_FRAME: u64 = -24_i64 as u64;
 const BYTECODE_IN_FRAME: u64 = -64_i64 as u64;
 const CALLERS_MAX: usize = 4;
 const KNOWN_MAX: usize = 100_000;
 const ENTRIES_MAX: u64 = 10_000;
 const TABLES_MAX: usize = 32;
 #[rustfmt::skip]
-const TYPES: [&str; 8] = [
-    "AbstractInterpreter", "Abstract_VM_Version", "ConstantPool", "ConstMethod", "Klass", "Method", "StubQueue",
-    "Symbol",
+const TYPES: [&str; 9] = [
+    "AbstractInterpreter", "Abstract_VM_Version", "ConstantPool", "ConstMethod", "InstanceKlass", "Klass",
+    "Method", "StubQueue", "Symbol",
 ];
 #[rustfmt::skip]
 const CONTAINERS: [&str; 8] =

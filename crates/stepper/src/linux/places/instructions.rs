@@ -1,6 +1,10 @@
 //! Finds the x86-64 instructions before which it matters that another thread runs.
 
+use std::ops::Range;
+
 use iced_x86::{Decoder, DecoderOptions, Instruction, Mnemonic, OpKind, Register};
+
+use super::text::{INT3, Site};
 
 /// A call, an access to memory that another thread may share, or the instruction after an unlock.
 #[derive(Clone, Copy, Debug)]
@@ -12,6 +16,8 @@ pub(super) struct Place {
     pub(super) weight: u8,
     /// Whether it loads and stores without a lock, so that another CPU can come in between.
     pub(super) is_divisible: bool,
+    /// Whether it calls a function that has places itself.
+    pub(super) is_own_call: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,6 +27,8 @@ pub(super) enum Callee {
     /// It takes a lock, or uses a channel.
     Synchronises,
     Releases,
+    /// It is the program's own.
+    Own,
     Other,
 }
 
@@ -28,18 +36,15 @@ pub(super) enum Callee {
 /// thread.
 pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) -> Vec<Place> {
     let mut places = Vec::new();
-    let (mut starts, mut targets) = (Vec::new(), Vec::new());
+    let mut check = Check::new(code, start);
     let mut follows_unlock = false;
     let mut has_frame_pointer = false;
-    for instruction in Decoder::with_ip(64, code, start, DecoderOptions::NONE) {
+    for instruction in decode(code, start) {
         let mnemonic = instruction.mnemonic();
         let bytes = &code[(instruction.ip() - start) as usize..];
-        // The function contains data, or code that the stepper patches for other reasons.
-        if instruction.is_invalid() || bytes.starts_with(&[0, 0]) || mnemonic == Mnemonic::Syscall {
+        if !check.admits(&instruction) {
             return Vec::new();
         }
-        starts.push(instruction.ip());
-        targets.push(instruction.near_branch_target());
         has_frame_pointer |= mnemonic == Mnemonic::Mov
             && (instruction.op0_register(), instruction.op1_register()) == (Register::RBP, Register::RSP);
         let callee = (mnemonic == Mnemonic::Call).then(|| classify(instruction.near_branch_target()));
@@ -64,12 +69,54 @@ pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) 
                 first_byte: bytes[0],
                 weight,
                 is_divisible: updates && stores && !instruction.has_lock_prefix(),
+                is_own_call: callee == Some(Callee::Own),
             });
         }
     }
-    // Data can also put the decoder out of step with the instructions.
-    targets.retain(|target| *target != 0 && target.wrapping_sub(start) < code.len() as u64);
-    if targets.iter().all(|target| starts.binary_search(target).is_ok()) { places } else { Vec::new() }
+    if check.has_passed() { places } else { Vec::new() }
+}
+
+/// The instructions of a function, each with its first byte, under the same conditions as its places.
+pub(super) fn starts(code: &[u8], start: u64) -> Vec<Site> {
+    let mut check = Check::new(code, start);
+    if !(decode(code, start).all(|it| check.admits(&it)) && check.has_passed()) {
+        return Vec::new();
+    }
+    let sites = check.starts.iter().map(|&it| (it, code[(it - start) as usize]));
+    sites.filter(|it| it.1 != INT3).collect()
+}
+
+fn decode(code: &[u8], start: u64) -> impl Iterator<Item = Instruction> {
+    Decoder::with_ip(64, code, start, DecoderOptions::NONE).into_iter()
+}
+
+/// Finds out whether a function contains data, or code that the stepper patches for other reasons.
+struct Check<'a> {
+    code: &'a [u8],
+    function: Range<u64>,
+    starts: Vec<u64>,
+    targets: Vec<u64>,
+}
+
+impl<'a> Check<'a> {
+    fn new(code: &'a [u8], start: u64) -> Self {
+        Self { code, function: start..start + code.len() as u64, starts: Vec::new(), targets: Vec::new() }
+    }
+
+    fn admits(&mut self, instruction: &Instruction) -> bool {
+        let is_inside = |address| address != self.function.start && self.function.contains(&address);
+        self.starts.push(instruction.ip());
+        self.targets.extend(Some(instruction.near_branch_target()).filter(|&it| is_inside(it)));
+        !(instruction.is_invalid()
+            || self.code[(instruction.ip() - self.function.start) as usize..].starts_with(&[0, 0])
+            || instruction.is_ip_rel_memory_operand() && is_inside(instruction.ip_rel_memory_address())
+            || instruction.mnemonic() == Mnemonic::Syscall)
+    }
+
+    /// Data can also put the decoder out of step with the instructions.
+    fn has_passed(&self) -> bool {
+        self.targets.iter().all(|target| self.starts.binary_search(target).is_ok())
+    }
 }
 
 fn may_be_shared(instruction: &Instruction, has_frame_pointer: bool) -> bool {
@@ -96,7 +143,7 @@ mod tests {
             .into_iter()
             .map(|it| (it.address, it.is_divisible));
         assert_eq!(found.collect::<Vec<_>>(), [(0, true), (2, false), (8, false)]);
-        for data in [&[0x06][..], &[0, 0], &[0xeb, 0xff]] {
+        for data in [&[0x06][..], &[0, 0], &[0xeb, 0xff], &[0x8d, 0x05, 0xf8, 0xff, 0xff, 0xff]] {
             assert!(super::places(&[&code[..], data].concat(), 0, |_| super::Callee::Other).is_empty());
         }
     }

@@ -8,7 +8,7 @@ use libc::user_regs_struct;
 use ovid_sorted::{SortedMap, SortedSet};
 
 use super::elf::Loaded;
-use super::{Table, describe, read_text, read_word};
+use super::{STUB_MEMORY, Table, describe, read_text, read_word};
 use crate::files::PAGE;
 use crate::host::tracee::Tracee;
 use crate::linux::visits::Visit;
@@ -27,13 +27,104 @@ pub(super) struct Python {
     text_offset: u64,
 }
 
+/// A code object of 3.11 or later. Another one that takes its address differs.
+#[derive(PartialEq, Eq)]
+pub(super) struct Code {
+    address: u64,
+    pub(super) bytecode: Range<u64>,
+    flags: u32,
+    first_line: u32,
+    /// The addresses of its name and of its file's.
+    names: [u64; 2],
+}
+
+impl Code {
+    pub(super) fn is_function(&self) -> bool {
+        self.flags & u32::from(CO_OPTIMIZED) != 0
+    }
+}
+
+/// What coverage needs.
+impl Python {
+    pub(super) fn has_inline_bytecode(&self) -> bool {
+        self.bytecode_offset.is_some() && self.members.contains_key("co_flags")
+    }
+
+    /// Where a code object has its type and its flags, relative to its bytecode, and that type.
+    pub(super) fn header_before_bytecode(&self) -> (i32, i32, u64) {
+        let relative = |offset: u64| offset.wrapping_sub(self.bytecode_offset.unwrap_or(0)) as i32;
+        (relative(OB_TYPE), relative(self.members["co_flags"]), self.code_type)
+    }
+
+    /// Whether a pointer is at an instruction with this opcode.
+    pub(super) fn is_at(&self, tracee: Tracee, pointer: u64, opcode: u8) -> bool {
+        self.bytecode_offset
+            .and_then(|it| self.position_of_instruction(tracee, pointer, opcode, it))
+            .is_some()
+    }
+
+    pub(super) fn code_starting_at(&self, tracee: Tracee, bytecode: u64) -> Option<Code> {
+        let offset = self.bytecode_offset.filter(|&it| it < PAGE)?;
+        let address = bytecode.checked_sub(offset)?;
+        let header = tracee.read(address, offset as usize).ok()?;
+        let word = |at: u64| Some(u64::from_le_bytes(*header.get(at as usize..)?.first_chunk()?));
+        let member = |name: &str| word(*self.members.get(name)?);
+        (word(OB_TYPE)? == self.code_type).then_some(())?;
+        Some(Code {
+            address,
+            bytecode: bytecode..bytecode + 2 * word(OB_SIZE)?.min(INSTRUCTIONS_MAX),
+            flags: member("co_flags")? as u32,
+            first_line: member("co_firstlineno")? as u32,
+            names: [member("co_name")?, member("co_filename")?],
+        })
+    }
+
+    pub(super) fn file_of(&self, tracee: Tracee, code: &Code) -> Option<String> {
+        self.text(tracee, code.address, "co_filename")
+    }
+
+    /// The functions and classes that are defined directly in some code.
+    pub(super) fn nested(&self, tracee: Tracee, code: &Code) -> Vec<Code> {
+        let find = || {
+            let tuple = read_word(tracee, code.address, *self.members.get("co_consts")?)?;
+            let [_, kind, count] = tracee.read_words(tuple).ok()?;
+            let items = tuple.wrapping_add(read_word(tracee, kind, TP_BASICSIZE)?);
+            let items = tracee.read(items, 8 * count.min(INSTRUCTIONS_MAX) as usize).ok()?;
+            let starts = items
+                .as_chunks()
+                .0
+                .iter()
+                .map(|&it| u64::from_le_bytes(it).checked_add(self.bytecode_offset?));
+            Some(starts.filter_map(|it| self.code_starting_at(tracee, it?)).collect())
+        };
+        find().unwrap_or_default()
+    }
+
+    /// The addresses of the bytecodes that belong to a line, in order, with its number.
+    pub(super) fn lines_of(&self, tracee: Tracee, code: &Code) -> Vec<(Range<u64>, u32)> {
+        let table = self.line_table(tracee, code.address).unwrap_or_default();
+        let mut parts = Vec::<(Range<u64>, u32)>::new();
+        for (offsets, lines) in locations(&table) {
+            let number =
+                lines.and_then(|it| u32::try_from(i64::from(code.first_line) + it).ok()).unwrap_or(0);
+            let addresses = code.bytecode.start + offsets.start..code.bytecode.start + offsets.end;
+            match parts.last_mut() {
+                Some((last, line)) if *line == number => last.end = addresses.end,
+                _ => parts.push((addresses, number)),
+            }
+        }
+        parts.retain(|(addresses, number)| *number > 0 && addresses.end <= code.bytecode.end);
+        parts
+    }
+}
+
 impl Python {
     pub(super) fn of(tracee: Tracee, program: &Loaded) -> Option<Self> {
         let code_type = program.export("PyCode_Type")?.start;
         let frame_type = program.export("PyFrame_Type")?.start;
         let version = program.export("Py_Version").and_then(|it| read_word(tracee, it.start, 0));
         Some(Self {
-            table: find_table(tracee, program)?,
+            table: redirected_table(tracee).or_else(|| find_table(tracee, program))?,
             gil: program.export("_PyRuntime")?,
             code_type,
             frame_type,
@@ -104,11 +195,10 @@ impl Python {
     fn line(&self, tracee: Tracee, code: u64, offset: u64) -> Option<i64> {
         let first = tracee.read_u32(code.wrapping_add(*self.members.get("co_firstlineno")?)).ok()?;
         let recent = self.members.get("co_linetable");
-        let object = read_word(tracee, code, *recent.or(self.members.get("co_lnotab"))?)?;
-        let length = read_word(tracee, object, OB_SIZE)?.min(1 << 16);
-        let table = tracee.read(object.wrapping_add(32), length as usize).ok()?;
+        let table = self.line_table(tracee, code)?;
         if self.bytecode_offset.is_some() {
-            return Some(i64::from(first) + lines_in_locations(&table, offset));
+            let earlier = locations(&table).take_while(|(offsets, _)| offsets.start <= offset);
+            return Some(i64::from(first) + earlier.filter_map(|it| it.1).last().unwrap_or(0));
         }
         // Each pair has a number of bytes, and a change of the line after them or, in 3.10, before them.
         let (mut line, mut end) = (i64::from(first), 0);
@@ -122,6 +212,13 @@ impl Python {
         Some(line)
     }
 
+    fn line_table(&self, tracee: Tracee, code: u64) -> Option<Vec<u8>> {
+        let member = self.members.get("co_linetable").or(self.members.get("co_lnotab"))?;
+        let object = read_word(tracee, code, *member)?;
+        let length = read_word(tracee, object, OB_SIZE)?.min(INSTRUCTIONS_MAX);
+        tracee.read(object.wrapping_add(32), length as usize).ok()
+    }
+
     fn text(&self, tracee: Tracee, code: u64, member: &str) -> Option<String> {
         let object = read_word(tracee, code, *self.members.get(member)?)?;
         let [_, _, length, _, state] = tracee.read_words(object).ok()?;
@@ -132,6 +229,12 @@ impl Python {
         let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |sum, &byte| sum << 8 | u32::from(byte));
         Some(bytes.chunks(width).filter_map(|it| char::from_u32(number(it))).collect())
     }
+}
+
+/// The table, if it leads to the stubs of [`coverage`](super::coverage).
+fn redirected_table(tracee: Tracee) -> Option<Table> {
+    let address = read_word(tracee, STUB_MEMORY.start, 0)?;
+    Some((address, tracee.read_words(address).ok()?))
 }
 
 /// The table has 256 addresses of code. Many differ, and most are in the interpreter's main function, or in
@@ -165,11 +268,13 @@ fn members(tracee: Tracee, kind: u64) -> impl Iterator<Item = (String, u64)> {
     })
 }
 
-/// How far the line of the bytecode at `offset` is from the first. See `Objects/locations.md` in Python.
-fn lines_in_locations(table: &[u8], offset: u64) -> i64 {
+/// The offsets of bytecodes, and how far their line is from the first, if they have one. See
+/// `Objects/locations.md` in Python.
+fn locations(table: &[u8]) -> impl Iterator<Item = (Range<u64>, Option<i64>)> {
     let (mut lines, mut end) = (0, 0);
-    for entry in table.chunk_by(|_, next| next & 0x80 == 0) {
-        lines += match entry[0] >> 3 & 15 {
+    table.chunk_by(|_, next| next & 0x80 == 0).map(move |entry| {
+        let kind = entry[0] >> 3 & 15;
+        lines += match kind {
             code @ 10..=12 => i64::from(code - 10),
             13 | 14 => {
                 let length = entry[1..].iter().take(5).position(|byte| byte & 64 == 0).map_or(0, |it| it + 1);
@@ -179,16 +284,16 @@ fn lines_in_locations(table: &[u8], offset: u64) -> i64 {
             }
             _ => 0,
         };
+        let start = end;
         end += 2 * (u64::from(entry[0] & 7) + 1);
-        if end > offset {
-            break;
-        }
-    }
-    lines
+        (start..end, (kind != 15).then_some(lines))
+    })
 }
 
 pub(super) const NAME: &str = "Python";
 pub(super) const INTERPRETER: &str = "_PyEval_EvalFrameDefault";
+pub(super) const CO_OPTIMIZED: u8 = 1;
+const INSTRUCTIONS_MAX: u64 = 1 << 20;
 const OB_TYPE: u64 = 8;
 const OB_SIZE: u64 = 16;
 const TP_BASICSIZE: u64 = 32;

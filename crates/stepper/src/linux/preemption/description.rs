@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use ovid_sorted::SortedMap;
 
-use super::Held;
+use super::{Held, Kind};
 use crate::Hold;
 use crate::linux::threads::ThreadTable;
 
@@ -12,24 +12,27 @@ impl Held {
     pub(super) fn describe(&self, threads: ThreadTable<'_>, slot: usize) -> Hold {
         let mut others = Vec::new();
         let mut times_ns = cpu_times_of_rivals(threads, slot);
+        let exited: Vec<_> = self.others_ns.keys().filter(|id| !times_ns.contains_key(id)).collect();
         times_ns.retain(|id, ns| self.others_ns.get(id).unwrap_or(&0) != ns);
         for (&id, place) in &self.sightings {
             times_ns.remove(&id);
             others.push(format!("{} ran {place}", name_thread(threads, id)));
         }
-        let exited = self.others_ns.keys().filter(|&&id| threads.tasks.values().all(|task| task.id != id));
-        let unseen = times_ns.keys().chain(exited.filter(|id| !self.sightings.contains_key(id)));
+        let unseen = times_ns.keys().chain(exited.into_iter().filter(|id| !self.sightings.contains_key(id)));
         match unseen.collect::<Vec<_>>()[..] {
             [] => {}
             [&id] => others.push(format!("{} ran", name_thread(threads, id))),
             ref ids => others.push(format!("{} other threads ran", ids.len())),
         }
-        let duration_ns = threads.now_ns().min(self.during_ns.end).saturating_sub(self.during_ns.start);
+        let end_ns = if self.kind == Kind::Switch { u64::MAX } else { self.during_ns.end };
+        let duration_ns = threads.now_ns().min(end_ns).saturating_sub(self.during_ns.start);
+        let duration = match duration_ns / 10_000 {
+            0 => "a moment".to_owned(),
+            hundredths => format!("{}.{:02} ms", hundredths / 100, hundredths % 100),
+        };
         let mut text = format!(
-            "{} was held for {}.{:02} ms at {}{}",
+            "{} was held for {duration} at {}{}",
             name_thread(threads, threads[slot].id),
-            duration_ns / 1_000_000,
-            duration_ns / 10_000 % 100,
             if self.visit.wakes > 0 { "an unlock or a wake-up after " } else { "" },
             self.visit.place
         );
@@ -59,4 +62,4 @@ fn name_thread(threads: ThreadTable<'_>, id: i32) -> String {
     name.map_or_else(|| format!("thread {id}"), |name| format!("thread {id} ({name})"))
 }
 
-const OTHERS_MAX: usize = 4;
+pub(super) const OTHERS_MAX: usize = 4;

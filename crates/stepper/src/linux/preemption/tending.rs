@@ -3,8 +3,11 @@
 //! Tending them takes three steps: [`Holds::arm_places`], the [`Errand`] that this may return, and
 //! [`Holds::arm_focus`].
 
+use std::path::PathBuf;
+
 use super::Holds;
 use crate::host::tracee::Tracee;
+use crate::host::view::View;
 use crate::linux::places::Places;
 use crate::linux::threads::{State, ThreadTable};
 use crate::linux::visits::Errand;
@@ -14,7 +17,34 @@ impl Holds {
         !self.places.contains_key(&process)
     }
 
-    pub(in crate::linux) fn add_places(&mut self, process: i32, places: Places) {
+    /// `executable` is as for [`Places::of`].
+    pub(in crate::linux) fn find_places(
+        &mut self,
+        process: i32,
+        tracee: Tracee,
+        view: &View,
+        executable: &(PathBuf, PathBuf),
+    ) {
+        let places =
+            Places::of(tracee, view, executable, self.focus(), |is_go| self.interest(is_go), &self.random);
+        self.add_places(process, places);
+    }
+
+    /// Call this when a process has started a thread, with which the parent can race at once.
+    pub(in crate::linux) fn note_thread(&mut self, process: i32) {
+        if let Some(places) = self.places.get_mut(&process) {
+            places.note_thread();
+        } else if self.longest_ns().is_some() {
+            self.newly_threaded = Some(process);
+        }
+    }
+
+    /// A process whose places must be tended before any of its threads continues.
+    pub(in crate::linux) fn take_newly_threaded(&mut self) -> Option<i32> {
+        self.newly_threaded.take()
+    }
+
+    fn add_places(&mut self, process: i32, places: Places) {
         let old = self.places.insert(process, places);
         assert!(old.is_none(), "a program's places are found or inherited once");
     }
@@ -56,14 +86,10 @@ impl Holds {
         self.places.remove(&process);
     }
 
-    /// The process and the address of each breakpoint, and the byte that it replaces.
+    /// By process.
     #[cfg(feature = "gdb")]
-    pub(in crate::linux) fn replaced_code(&self) -> Vec<((i32, u64), u8)> {
-        let mut originals = Vec::new();
-        for (&id, places) in &self.places {
-            originals.extend(places.replaced_code().into_iter().map(|(address, byte)| ((id, address), byte)));
-        }
-        originals
+    pub(in crate::linux) fn originals(&self) -> Vec<(i32, crate::linux::places::Originals)> {
+        self.places.iter().map(|(&id, places)| (id, places.originals())).collect()
     }
 
     pub(super) fn has_places(&self, process: i32) -> bool {

@@ -1,0 +1,51 @@
+//! The probes in compiled code.
+
+use std::sync::Arc;
+
+use crate::coverage::{Probe, Run};
+use crate::host::tracee::Tracee;
+use crate::linux::places::executable::Mapped;
+use crate::linux::places::sources;
+use crate::linux::places::text::Change;
+
+/// Those of one file.
+#[derive(Clone)]
+pub(super) struct Lines {
+    /// In the order of their addresses, which are the file's.
+    probes: Arc<[Probe]>,
+    bias: u64,
+}
+
+impl Lines {
+    /// `None` if no earlier run has left any of the file's lines to be reached.
+    pub(super) fn plant(tracee: Tracee, Mapped { file, bias }: &Mapped, run: &Run) -> Option<Self> {
+        // Other threads wait, instead of reading the same file.
+        let mut table = run.table();
+        if !table.probes.contains_key(&file.identity) {
+            let mut probes = Vec::new();
+            sources::for_each_line(file, |(address, first_byte), path, number| {
+                probes.extend(table.line(path, number).map(|line| Probe { address, first_byte, line }));
+            });
+            probes.sort_by_key(|it| it.address);
+            probes.dedup_by_key(|it| it.address);
+            table.probes.insert(file.identity, probes.into());
+        }
+        let probes = Arc::clone(&table.probes[&file.identity]);
+        let wanted = probes.iter().filter(|it| run.load(&mut table, it.line));
+        let sites: Vec<_> = wanted.map(|it| (it.address.wrapping_add(*bias), it.first_byte)).collect();
+        drop(table);
+        Change::Probe.make_all(tracee, &sites);
+        (!sites.is_empty()).then_some(Self { probes, bias: *bias })
+    }
+
+    /// Returns whether an invalid instruction was one of the probes.
+    pub(super) fn visit(&self, tracee: Tracee, address: u64) -> bool {
+        let found = self.probes.binary_search_by_key(&address.wrapping_sub(self.bias), |it| it.address);
+        let Ok(probe) = found.map(|index| self.probes[index]) else { return false };
+        let is_ours = Change::Unprobe.make(tracee, (address, probe.first_byte));
+        if let Some(run) = Run::current().filter(|_| is_ours) {
+            run.reach(probe.line);
+        }
+        is_ours
+    }
+}

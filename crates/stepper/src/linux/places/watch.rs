@@ -1,0 +1,98 @@
+//! The places that trap at every visit, because a [`Strategy`](crate::Strategy) decides about each.
+//!
+//! A thread can pass a breakpoint only while that is *lifted*. It returns at the next trap or turn, which
+//! saves a single step. A loop with no other place therefore runs freely.
+
+use ovid_sorted::SortedMap;
+
+use super::text::{Change, Site};
+use crate::Strategy;
+use crate::host::tracee::Tracee;
+use crate::linux::visits::Interest;
+use crate::shared::random::Random;
+
+#[derive(Clone)]
+pub(super) struct Watch {
+    interest: Interest,
+    visits_left: u64,
+    /// How many functions have run for the first time.
+    discoveries: u64,
+    /// The places, each with the number of its latest visits that have offered no choice.
+    addresses: SortedMap<u64, u8>,
+    lifted: Option<Site>,
+}
+
+impl Watch {
+    pub(super) fn new(interest: Interest) -> Self {
+        let visits_left = interest.visits;
+        Self { interest, visits_left, discoveries: 0, addresses: SortedMap::new(), lifted: None }
+    }
+
+    /// Whether further places may join.
+    pub(super) fn is_open(&self) -> bool {
+        self.visits_left > 0 && (self.addresses.len() as u64) < 4 * self.interest.visits
+    }
+
+    /// Call this when a function runs for the first time, before its places are offered.
+    pub(super) fn note_discovery(&mut self) {
+        self.discoveries += 1;
+        self.visits_left = self.visits_left.saturating_sub(1);
+        if self.discoveries == self.interest.second_start {
+            self.visits_left = self.interest.visits;
+        }
+    }
+
+    /// A thread costs more than these visits, and needs them to get anywhere.
+    pub(super) fn note_thread(&mut self) {
+        if self.visits_left > 0 {
+            self.visits_left = self.interest.visits.min(self.visits_left + VISITS_PER_THREAD);
+        }
+    }
+
+    /// Returns whether the place is watched from now on. The first ones must not take all of the holds.
+    pub(super) fn offer(&mut self, address: u64, weight: u8) -> bool {
+        let odds = self.interest.odds * if self.interest.odds > 1 { 1 + self.discoveries / 32 } else { 1 };
+        self.is_open()
+            && Random::new(self.interest.seed ^ address).below(odds) < weight.into()
+            && self.addresses.insert(address, 0).is_none()
+    }
+
+    pub(super) fn contains(&self, address: u64) -> bool {
+        self.addresses.contains_key(&address)
+    }
+
+    /// Counts a visit. Returns [`Visit::watched`](crate::linux::visits::Visit::watched).
+    pub(super) fn count_visit(&mut self, address: u64) -> Option<(Strategy, u64)> {
+        if self.visits_left == 0 {
+            self.addresses.remove(&address);
+        }
+        let is_watched = self.contains(address);
+        self.visits_left -= u64::from(is_watched);
+        is_watched.then_some((self.interest.strategy, address))
+    }
+
+    /// Says whether the latest visit has offered a choice. A busy place that never does is dropped.
+    pub(super) fn note_use(&mut self, address: u64, is_useful: bool) {
+        let Some(idle_visits) = self.addresses.get_mut(&address) else { return };
+        *idle_visits = if is_useful { 0 } else { *idle_visits + 1 };
+        if *idle_visits == IDLE_VISITS_MAX {
+            self.addresses.remove(&address);
+            self.lifted.take_if(|site| site.0 == address);
+        }
+    }
+
+    /// Notes that a breakpoint has been removed for a thread to pass.
+    pub(super) fn note_lifted(&mut self, site: Site) {
+        assert!(self.lifted.replace(site).is_none(), "one breakpoint is lifted at a time");
+    }
+
+    /// Puts the lifted breakpoint back.
+    pub(super) fn renew(&mut self, tracee: Tracee) {
+        if let Some(site) = self.lifted.take() {
+            Change::Arm.make(tracee, site);
+        }
+    }
+}
+
+const VISITS_PER_THREAD: u64 = 12;
+const IDLE_VISITS_MAX: u8 = 5;

@@ -12,8 +12,8 @@ pub enum Strategy {
     /// Each place has a random priority, which a thread takes when it gets there. Threads that run the same
     /// code then act as one, however many there are.
     Ranks,
-    /// A thread gets a new random priority at each place. See Yuan, Yang and Gu, *Partial Order Aware
-    /// Concurrency Sampling* (CAV 2018), section 3.1.
+    /// A thread gets a new random priority at each place, and when another one uses the memory that it
+    /// is about to. See Yuan, Yang and Gu, *Partial Order Aware Concurrency Sampling* (CAV 2018).
     Pos,
     /// A thread keeps a random priority, except at a few moments, when it gets the lowest. See Burckhardt and
     /// others, *A Randomized Scheduler with Probabilistic Guarantees of Finding Bugs* (ASPLOS 2010).
@@ -27,7 +27,8 @@ impl Strategy {
     }
 }
 
-const TURNS: [Strategy; 8] = {
+/// The shares follow from how many races each strategy finds that the others miss.
+const TURNS: [Strategy; 16] = {
     use Strategy::{Barriers, Delays, Pct, Pos, Ranks};
-    [Delays, Barriers, Pos, Ranks, Pos, Barriers, Pct, Ranks]
+    [Delays, Barriers, Pos, Ranks, Pos, Barriers, Pos, Ranks, Pos, Pct, Pos, Ranks, Pos, Barriers, Pos, Ranks]
 };

@@ -21,6 +21,7 @@ mod instructions;
 mod python;
 mod runtime;
 mod sources;
+mod symbols;
 mod text;
 mod watch;
 mod zones;

@@ -307,7 +307,9 @@ impl Holds {
         let report = held.describe(threads, slot);
         log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
         self.ended.push(report);
-        if held.kind != Kind::Switch {
+        if held.kind == Kind::Switch {
+            self.note_access(threads, &held.visit);
+        } else {
             self.await_unlock(threads, slot, held);
         }
     }

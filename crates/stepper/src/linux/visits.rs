@@ -51,6 +51,8 @@ pub(super) struct Visit {
     pub(super) familiarity: u64,
     /// If the place is one of an [`Interest`], the strategy and the address.
     pub(super) watched: Option<(Strategy, u64)>,
+    /// At a watched place, the memory that the instruction uses, or the first argument of its call.
+    pub(super) target: Option<u64>,
     /// The address and the value of the memory that the next instruction updates without a lock.
     pub(super) update: Option<(u64, Vec<u8>)>,
     /// The memory that contains the GIL, if the thread has one.

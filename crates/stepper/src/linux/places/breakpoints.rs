@@ -13,7 +13,7 @@ use libc::user_regs_struct;
 use ovid_sorted::SortedSet;
 
 use super::executable::Mapped;
-use super::instructions::Place;
+use super::instructions::{Callee, Place};
 use super::text::{Change, Site};
 use super::watch::Watch;
 use super::zones::{Moment, Zones};
@@ -96,6 +96,8 @@ impl Breakpoints {
         let mut visit = Visit { watched: watch.count_visit(address), ..Visit::default() };
         if visit.watched.is_some() {
             watch.note_lifted(self.code.site(place));
+            let operand = || Some(arch::operand(&tracee.read(address, 16).ok()?, registers)?.address);
+            visit.target = if place.callee.is_some() { Some(registers.rdi) } else { operand() };
         } else if is_new {
             // The place traps again if its zone has chosen it.
             return Trap::Passed;
@@ -113,15 +115,19 @@ impl Breakpoints {
     /// `reached` is the place of the trap, which has no breakpoint now.
     fn discover(&mut self, stop: Stop<'_>, watch: &mut Watch, function: usize, reached: Place) {
         let file = &self.code.file;
-        watch.note_discovery();
-        self.discoveries += u64::from(!watch.is_open());
+        if file.is_authored(reached.address) {
+            watch.note_discovery();
+        }
+        self.discoveries += 1;
         let radius = self.discoveries.saturating_sub(EXACT_DISCOVERIES) * RADIUS_STEP_BYTES;
-        let functions = self.unseen_around(function, if watch.is_open() { 0 } else { radius });
+        let functions = self.unseen_around(function, radius);
         self.unseen[functions.clone()].fill(false);
         let mut unwatched: Vec<Site> = Vec::new();
         for place in file.places_of(functions.clone()) {
             let site = self.code.site(place);
-            let is_offered = !place.is_own_call && !file.is_container(place.address);
+            // A call of a library counts as one step.
+            let is_offered = file.is_authored(place.address)
+                && (place.callee != Some(Callee::Own) || watch.wants_own_calls());
             if !(is_offered && watch.offer(site.0, place.weight)) && place.address != reached.address {
                 unwatched.push(site);
             }
@@ -185,8 +191,8 @@ fn load_operand(tracee: Tracee, registers: &user_regs_struct) -> Option<(u64, Ve
 /// Each start of the program copies so much code.
 const LEARNED_BYTES_MAX: u64 = 4 << 20;
 const OTHER_ZONES: u64 = 64;
-const EXACT_DISCOVERIES: u64 = 96;
-const RADIUS_STEP_BYTES: u64 = 64;
+const EXACT_DISCOVERIES: u64 = 48;
+const RADIUS_STEP_BYTES: u64 = 96;
 const ZONES_PER_FUNCTION: u64 = 16;
 const ZONES_PER_NEIGHBOURHOOD: u64 = 2;
 const CALLERS_MAX: usize = 2;

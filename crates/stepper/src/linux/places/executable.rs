@@ -11,7 +11,7 @@ use ovid_sorted::SortedMap;
 
 use super::instructions::{self, Callee, Place};
 use super::text::Site;
-use super::{describe, go};
+use super::{describe, go, symbols};
 use crate::Focus;
 use crate::linux::elf::{self, Lines};
 
@@ -46,8 +46,19 @@ struct Function {
     offset: u64,
     /// Empty if `Executable::go` has it.
     name: String,
-    is_container: bool,
+    origin: Origin,
+    /// For a template, what calling it means.
+    as_callee: OnceCell<Callee>,
     places: OnceCell<Vec<Place>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Author,
+    /// The standard library of C++ or Rust, as far as it is compiled into the program.
+    Template,
+    /// One of Go's; see [`Executable::is_container`].
+    Container,
 }
 
 impl Mapped {
@@ -82,19 +93,30 @@ impl Executable {
         let go = go::Table::parse(&parsed, || Some(symbols().find(|it| it.1 == "runtime.text")?.0.start));
         match &go {
             Some(table) => own.extend(table.own_functions()),
-            None => own.extend(symbols().filter(|(_, name)| is_own(name))),
+            None => own.extend(symbols().filter(|(_, name)| symbols::is_own(name))),
         }
         own.sort_by_key(|(range, _)| range.start);
-        let is_inspected = own.iter().any(|(_, name)| INSPECTORS.iter().any(|it| name.starts_with(it)));
+        let is_inspected = own.iter().any(|(_, name)| symbols::inspects_code(name));
         let mut functions = Vec::new();
         let (mut end, mut offset) = (text.start, 0);
         for (range, name) in own.into_iter().take(FUNCTIONS_MAX) {
             let bytes = range.end.saturating_sub(range.start);
             if range.start >= end && range.end <= text.end && (1..FUNCTION_BYTES_MAX).contains(&bytes) {
                 end = range.end;
-                let is_container = go.is_some() && go::is_container(name);
+                let origin = match go {
+                    Some(_) if go::is_container(name) => Origin::Container,
+                    None if symbols::is_template(name) => Origin::Template,
+                    _ => Origin::Author,
+                };
                 let name = name.chars().take(if go.is_some() { 0 } else { 80 }).collect();
-                functions.push(Function { range, offset, name, is_container, places: OnceCell::new() });
+                functions.push(Function {
+                    range,
+                    offset,
+                    name,
+                    origin,
+                    as_callee: OnceCell::new(),
+                    places: OnceCell::new(),
+                });
                 offset += bytes;
             }
         }
@@ -191,7 +213,12 @@ impl Executable {
 
     /// Whether the code is a library's container, which matters only if the program's own code has called it.
     pub(super) fn is_container(&self, address: u64) -> bool {
-        self.function_at(address).is_some_and(|it| it.is_container)
+        self.function_at(address).is_some_and(|it| it.origin == Origin::Container)
+    }
+
+    /// Whether the program's author has written the function with this address.
+    pub(super) fn is_authored(&self, address: u64) -> bool {
+        self.function_at(address).is_some_and(|it| it.origin == Origin::Author)
     }
 
     pub(super) fn contains(&self, address: u64) -> bool {
@@ -240,10 +267,24 @@ impl Executable {
         function.places.get_or_init(|| self.decode(&function.range))
     }
 
+    fn classify_template(&self, function: &Function) -> Callee {
+        *function.as_callee.get_or_init(|| {
+            let (_, code) = self.code_at(function.range.start).unwrap_or_default();
+            if symbols::synchronises(&function.name) {
+                Callee::Synchronises
+            } else if instructions::places(&code, function.range.start, |_| Callee::Other).is_empty() {
+                Callee::Trivial
+            } else {
+                Callee::Other
+            }
+        })
+    }
+
     fn decode(&self, range: &Range<u64>) -> Vec<Place> {
         let Some((_, code)) = self.code_at(range.start) else { return Vec::new() };
         instructions::places(&code, range.start, |callee| match self.function_at(callee) {
-            Some(function) if !function.is_container => Callee::Own,
+            Some(function) if function.origin == Origin::Author => Callee::Own,
+            Some(function) if function.origin == Origin::Template => self.classify_template(function),
             _ => self.go.as_ref().map_or(Callee::Other, |table| table.classify(callee)),
         })
     }
@@ -255,18 +296,6 @@ impl Function {
     }
 }
 
-/// Leaves out what the toolchains of C, C++ and Rust link into a program. Templates and generics stay,
-/// because they work on the program's data.
-fn is_own(symbol: &str) -> bool {
-    let parts = ["__sanitizer", "__tsan", "__asan", "__lsan", "__ubsan", "gimli", "addr2line", "miniz_oxide"];
-    let of_rust = ["rustc_demangle", "backtrace_rs", "4core3fmt", "core..fmt", "panicking", "drop_in_place"];
-    let is_mangled = symbol.starts_with("_Z") || symbol.starts_with("_R");
-    (is_mangled || !symbol.starts_with('_')) && !parts.iter().chain(&of_rust).any(|it| symbol.contains(it))
-}
-
-/// How the functions of libraries begin that replace others for a test, or check their integrity.
-const INSPECTORS: [&str; 4] =
-    ["github.com/bytedance/mockey", "github.com/tencent/goom", "BORINGSSL_integrity_test", "FIPS_incore"];
 const FUNCTION_BYTES_MAX: u64 = 1 << 20;
 const SMALL_BYTES_MAX: u64 = 256 << 10;
 const DESCRIPTIONS_MAX: usize = 50_000;

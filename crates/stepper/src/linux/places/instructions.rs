@@ -16,19 +16,20 @@ pub(super) struct Place {
     pub(super) weight: u8,
     /// Whether it loads and stores without a lock, so that another CPU can come in between.
     pub(super) is_divisible: bool,
-    /// Whether it calls a function that has places itself.
-    pub(super) is_own_call: bool,
+    pub(super) callee: Option<Callee>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Callee {
     /// Its calls are hardly ever reached.
     Cold,
     /// It takes a lock, or uses a channel.
     Synchronises,
     Releases,
-    /// It is the program's own.
+    /// The program's author has written it.
     Own,
+    /// It only passes a value on, like `std::move` in an unoptimised build.
+    Trivial,
     Other,
 }
 
@@ -55,7 +56,7 @@ pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) 
         let weight = match (callee, mnemonic) {
             _ if instruction.len() == 1 => continue,
             _ if follows_unlock => LOCK_WEIGHT,
-            (Some(Callee::Cold), _) => 0,
+            (Some(Callee::Cold | Callee::Trivial), _) => 0,
             (Some(Callee::Synchronises), _) | (_, Mnemonic::Cmpxchg) => LOCK_WEIGHT,
             (Some(_), _) => 2,
             _ if stores => 4,
@@ -69,7 +70,7 @@ pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) 
                 first_byte: bytes[0],
                 weight,
                 is_divisible: updates && stores && !instruction.has_lock_prefix(),
-                is_own_call: callee == Some(Callee::Own),
+                callee,
             });
         }
     }

@@ -28,15 +28,20 @@ impl Watch {
         Self { interest, visits_left, discoveries: 0, addresses: SortedMap::new(), lifted: None }
     }
 
+    /// Whether a call of the program's own code is worth a visit, although that code has places too. It tells
+    /// the callers of a shared function apart.
+    pub(super) fn wants_own_calls(&self) -> bool {
+        matches!(self.interest.strategy, Strategy::Barriers | Strategy::Ranks)
+    }
+
     /// Whether further places may join.
-    pub(super) fn is_open(&self) -> bool {
+    fn is_open(&self) -> bool {
         self.visits_left > 0 && (self.addresses.len() as u64) < 4 * self.interest.visits
     }
 
-    /// Call this when a function runs for the first time, before its places are offered.
+    /// Call this when one of the author's functions runs for the first time, before its places are offered.
     pub(super) fn note_discovery(&mut self) {
         self.discoveries += 1;
-        self.visits_left = self.visits_left.saturating_sub(1);
         if self.discoveries == self.interest.second_start {
             self.visits_left = self.interest.visits;
         }

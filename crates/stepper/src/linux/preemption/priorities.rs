@@ -33,6 +33,10 @@ impl Priorities {
         Self { seed, change_odds: random.spread(8..256), random, lowest: CHANGES_MAX }
     }
 
+    pub(super) fn redraw(&self, threads: ThreadTable<'_>, slot: usize) {
+        threads.shared.slot(slot).priority.set(drawn(&self.random));
+    }
+
     /// Gives the running thread its priority at a place.
     pub(super) fn visit(
         &mut self,
@@ -46,7 +50,6 @@ impl Priorities {
             shared.begin_priorities(window_ns);
         }
         let own = &shared.thread().priority;
-        let drawn = |random: &Random| CHANGES_MAX + random.below(priority::FIRST - CHANGES_MAX);
         own.set(match strategy {
             Strategy::Ranks => drawn(&Random::new(self.seed ^ place)),
             Strategy::Pct if self.random.one_in(self.change_odds) => {
@@ -63,6 +66,10 @@ impl Priorities {
             Some(_) => Standing::First,
         }
     }
+}
+
+fn drawn(random: &Random) -> u64 {
+    CHANGES_MAX + random.below(priority::FIRST - CHANGES_MAX)
 }
 
 /// More than a run has visits.

@@ -52,6 +52,8 @@ impl Holds {
             let is_held = may_hold && standing == Standing::Outranked;
             if is_held {
                 self.begin_hold(threads, visit, 0).kind = Kind::Switch;
+            } else {
+                self.note_access(threads, &visit);
             }
             // A place keeps its rank, so one that is high enough now probably stays so.
             let least = if strategy == Strategy::Ranks { Standing::Outranked } else { Standing::First };
@@ -61,6 +63,15 @@ impl Holds {
             places.note_use(place, is_useful);
         }
         is_held
+    }
+
+    /// Call this when a thread goes on from a place. POS then reconsiders the threads that race with it.
+    pub(super) fn note_access(&self, threads: ThreadTable<'_>, visit: &Visit) {
+        if matches!(visit.watched, Some((Strategy::Pos, _))) && visit.target.is_some() {
+            for (&slot, _) in self.held.iter().filter(|(_, held)| held.visit.target == visit.target) {
+                self.priorities.redraw(threads, slot);
+            }
+        }
     }
 
     /// Threads that wait at the same time spend the budget once.
@@ -86,7 +97,7 @@ const BARRIER_ODDS: Range<u64> = 8..64;
 const BARRIER_NS: Range<u64> = 400_000..6_400_000;
 /// How many visits each strategy gets. Each costs a stop.
 const BARRIER_VISITS: u64 = 300;
-const RANKED_VISITS: u64 = 1000;
-const PRIORITY_VISITS: u64 = 1000;
+const RANKED_VISITS: u64 = 600;
+const PRIORITY_VISITS: u64 = 600;
 const SECOND_START: Range<u64> = 16..512;
 const WINDOW_NS: u64 = 4_000_000;

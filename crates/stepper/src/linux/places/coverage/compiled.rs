@@ -19,6 +19,10 @@ pub(super) struct Lines {
 impl Lines {
     /// `None` if no earlier run has left any of the file's lines to be reached.
     pub(super) fn plant(tracee: Tracee, Mapped { file, bias }: &Mapped, run: &Run) -> Option<Self> {
+        if file.is_inspected() {
+            run.omit("A program that reads its own code is not measured.");
+            return None;
+        }
         // Other threads wait, instead of reading the same file.
         let mut table = run.table();
         if !table.probes.contains_key(&file.identity) {

@@ -163,8 +163,11 @@ impl Marked {
     }
 }
 
+/// What ovid adds to a host is in folders with its name.
 fn is_users(path: &str) -> bool {
-    !crate::Frame::is_standard_python(path) && !path.contains("-packages/") && !path.starts_with('<')
+    !(crate::Frame::is_standard_python(path)
+        || path.starts_with('<')
+        || ["-packages/", "/.ovid"].iter().any(|it| path.contains(it)))
 }
 
 pub(super) const UNKNOWN: &str = "A program's Python is not measured. It needs version 3.11 or later, an executable whose name begins with \

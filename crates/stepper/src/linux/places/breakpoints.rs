@@ -126,8 +126,8 @@ impl Breakpoints {
         for place in file.places_of(functions.clone()) {
             let site = self.code.site(place);
             // A call of a library counts as one step.
-            let is_offered = file.is_authored(place.address)
-                && (place.callee != Some(Callee::Own) || watch.wants_own_calls());
+            let is_offered =
+                file.is_authored(place.address) && (place.callee != Some(Callee::Own) || watch.is_by_place());
             if !(is_offered && watch.offer(site.0, place.weight)) && place.address != reached.address {
                 unwatched.push(site);
             }

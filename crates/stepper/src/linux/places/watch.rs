@@ -28,9 +28,9 @@ impl Watch {
         Self { interest, visits_left, discoveries: 0, addresses: SortedMap::new(), lifted: None }
     }
 
-    /// Whether a call of the program's own code is worth a visit, although that code has places too. It tells
-    /// the callers of a shared function apart.
-    pub(super) fn wants_own_calls(&self) -> bool {
+    /// Whether the strategy treats all visits to a place alike. A call of the program's own code is then worth
+    /// watching, because it tells the callers of a shared function apart.
+    pub(super) fn is_by_place(&self) -> bool {
         matches!(self.interest.strategy, Strategy::Barriers | Strategy::Ranks)
     }
 
@@ -47,9 +47,9 @@ impl Watch {
         }
     }
 
-    /// A thread costs more than these visits, and needs them to get anywhere.
+    /// Treating all threads at a place alike works only if the visits last for all of them.
     pub(super) fn note_thread(&mut self) {
-        if self.visits_left > 0 {
+        if self.visits_left > 0 && self.is_by_place() {
             self.visits_left = self.interest.visits.min(self.visits_left + VISITS_PER_THREAD);
         }
     }

@@ -22,8 +22,7 @@ impl Holds {
         let (odds, visits) = match strategy {
             Strategy::Delays => (1, 0),
             Strategy::Barriers => (random.spread(BARRIER_ODDS), BARRIER_VISITS),
-            Strategy::Ranks => (1, RANKED_VISITS),
-            Strategy::Pos | Strategy::Pct => (1, PRIORITY_VISITS),
+            _ => (1, random.spread(PRIORITY_VISITS)),
         };
         Interest { strategy, seed: random.number(), odds, visits, second_start: random.spread(SECOND_START) }
     }
@@ -97,7 +96,6 @@ const BARRIER_ODDS: Range<u64> = 8..64;
 const BARRIER_NS: Range<u64> = 400_000..6_400_000;
 /// How many visits each strategy gets. Each costs a stop.
 const BARRIER_VISITS: u64 = 300;
-const RANKED_VISITS: u64 = 600;
-const PRIORITY_VISITS: u64 = 600;
+const PRIORITY_VISITS: Range<u64> = 200..799;
 const SECOND_START: Range<u64> = 16..512;
 const WINDOW_NS: u64 = 4_000_000;

@@ -11,13 +11,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use ovid_agent::time::Time;
-use ovid_engine::{Engine, Event, Hold, Preemption, Program, Settings, Stream};
+use ovid_engine::{Coverage, Engine, Event, Hold, Preemption, Program, Settings, Strategy, Stream};
 use tempfile::TempDir;
 
 struct Subject {
     source: PathBuf,
     command: Vec<String>,
     folder: TempDir,
+    /// Instead of that of each seed.
+    strategy: Option<Strategy>,
 }
 
 impl Subject {
@@ -39,12 +41,14 @@ impl Subject {
             return None;
         };
         assert!(status.success());
-        Some(Self { source, command, folder })
+        Some(Self { source, command, folder, strategy: None })
     }
 
     fn start(&self, way: &str, seed: u64, holds: u64, patches_calls: bool) -> Engine {
         let mut engine = Engine::new(Settings { seed, shares_cpu: false, steps_max: u64::MAX });
-        engine.set_preemption(0..1, Some(Preemption::new(seed, Duration::from_millis(20), holds)));
+        let mut preemption = Preemption::new(seed, Duration::from_millis(20), holds);
+        preemption.strategy = self.strategy.unwrap_or(preemption.strategy);
+        engine.set_preemption(0..1, Some(preemption));
         let mut program = Program::new(&self.command[0], self.folder.path().join("node"), 0);
         program.arguments = self.command[1..].iter().map(Into::into).chain([way.into()]).collect();
         program.patches_calls = patches_calls;
@@ -85,6 +89,44 @@ impl Subject {
         assert!(holds.iter().any(|it| it.1.during_ns.contains(&later_ns)), "{holds:?}");
     }
 
+    fn check_coverage(&self, seed: u64, racy_run: &(String, Vec<(u32, Hold)>)) {
+        let coverage = Coverage::new(true);
+        assert_eq!(&coverage.measure(0, || self.run("racy", seed, u64::MAX)), racy_run);
+        let is_reached = |mark| {
+            let name = self.line_with(mark);
+            let mut lines = coverage.lines(0).into_iter();
+            lines
+                .find(|it| format!("{}:{}", it.file, it.number).ends_with(&name))
+                .map(|it| it.first_run.is_some())
+        };
+        // An older Python says that it is not measured.
+        if coverage.omissions().is_empty() || self.source.extension().unwrap() != "py" {
+            assert_eq!([is_reached("RACE"), is_reached("DEADLOCK")], [Some(true), Some(false)]);
+        }
+    }
+
+    /// The seeds in which a race of schedules.c happens.
+    fn failures(&mut self, strategy: Strategy, way: &str) -> Vec<u64> {
+        self.strategy = Some(strategy);
+        (1..=40).filter(|&seed| self.run(way, seed, u64::MAX).0 != CORRECT).collect()
+    }
+
+    /// The strategy finds a race that delays seldom do, keeps a correct program correct, and repeats.
+    fn check_strategy(&mut self, strategy: Strategy, way: &str) {
+        let (by_delays, found) = (self.failures(Strategy::Delays, way), self.failures(strategy, way));
+        assert!(found.len() > 2 * by_delays.len().max(1), "{found:?} {by_delays:?}");
+        let failure = self.run(way, found[0], u64::MAX);
+        assert_eq!(failure.0, "0\n");
+        assert_eq!(finish(&mut self.start(way, found[0], u64::MAX, false)), failure);
+        assert_eq!(Coverage::new(false).measure(0, || self.run(way, found[0], u64::MAX)), failure);
+        assert_eq!(self.run(way, found[0], failure.1.len() as u64), failure);
+        for seed in 1..=tiers::size(4, 40) {
+            let correct = self.run("correct", seed, u64::MAX);
+            assert_eq!(correct.0, CORRECT);
+            assert_eq!(self.run("correct", seed, u64::MAX), correct);
+        }
+    }
+
     fn check(&self) {
         for seed in 1..=tiers::size(1, 3) {
             let (count, holds) = self.run("correct", seed, u64::MAX);
@@ -102,8 +144,9 @@ impl Subject {
         let (seed, failure) = failures.next().expect("the race is found");
         assert!(failure.0.trim().parse::<u32>().unwrap() < 200);
 
-        // Neither the guest, nor a snapshot, nor a limit on later holds changes a run.
+        // Neither the guest, nor probes, nor a snapshot, nor a limit on later holds changes a run.
         assert_eq!(finish(&mut self.start("racy", seed, u64::MAX, false)), failure);
+        self.check_coverage(seed, &failure);
         let mut engine = self.start("racy", seed, u64::MAX, true);
         let longest = failure.1.iter().map(|it| &it.1.during_ns).max_by_key(|it| it.end - it.start).unwrap();
         while engine.advance(Time::from_nanos(longest.start + 1)) {}
@@ -159,6 +202,46 @@ fn in_python_only_where_it_can_switch_and_beside_a_busy_loop() {
     let spinning = subject.run("spinning", 1, u64::MAX);
     assert_eq!(spinning.0, CORRECT);
     assert_eq!(subject.run("spinning", 1, u64::MAX), spinning);
+}
+
+fn schedules(flag: &str) -> Option<Subject> {
+    Subject::build("schedules.c", &format!("cc -g -pthread {flag} -o OUT/schedules SOURCE"), "OUT/schedules")
+}
+
+#[test]
+fn barriers_stop_a_whole_crowd_at_one_line() {
+    let Some(mut subject) = schedules("-O0") else { return };
+    subject.check_strategy(Strategy::Barriers, "crowd");
+    let seed = subject.failures(Strategy::Barriers, "crowd")[0];
+    let (_, holds) = subject.run("crowd", seed, u64::MAX);
+    assert!(holds.iter().filter(|it| it.1.place.starts_with(&subject.line_with("CROWD"))).count() > 20);
+}
+
+#[test]
+fn ranks_make_a_crowd_act_as_one_thread() {
+    let Some(mut subject) = schedules("-O0") else { return };
+    subject.check_strategy(Strategy::Ranks, "crowd");
+}
+
+#[test]
+fn pos_switches_threads_at_many_places_in_a_row() {
+    let Some(mut subject) = schedules("-O0") else { return };
+    subject.check_strategy(Strategy::Pos, "alternation");
+}
+
+#[test]
+fn pct_lets_one_thread_stand_still() {
+    let Some(mut subject) = schedules("-O0") else { return };
+    assert!(subject.failures(Strategy::Pct, "standstill").len() > 1);
+    assert_eq!(subject.failures(Strategy::Pct, "correct"), [0; 0]);
+}
+
+#[test]
+fn neither_more_code_nor_a_library_hides_a_race() {
+    let library = Subject::build("with_library.sh", "sh SOURCE OUT", "OUT/schedules");
+    let subjects = ["-O0", "-DUNUSED", "-DUSED"].map(schedules).into_iter().chain([library]).flatten();
+    let counts: Vec<_> = subjects.map(|mut it| it.failures(Strategy::Pos, "alternation").len()).collect();
+    assert!(counts.iter().all(|&it| it > 0 && 2 * it >= counts[0]), "{counts:?}");
 }
 
 #[test]

@@ -30,7 +30,6 @@ use self::clock::Clock;
 use self::epolls::Epolls;
 use self::mailboxes::Mailboxes;
 use self::random::Random;
-pub(crate) use self::turns::priority;
 
 #[repr(C)]
 pub(crate) struct Shared {
@@ -106,6 +105,13 @@ pub(crate) struct Thread {
     pub(crate) has_stalled: Flag,
     /// Whether the guest has saved its context. It can resume no other.
     pub(crate) is_in_guest: Flag,
+}
+
+pub(crate) mod priority {
+    /// Of a thread that has not been given another one, so that it runs until it is.
+    pub(crate) const FIRST: u64 = u64::MAX;
+    /// Of a thread that has yielded.
+    pub(crate) const LAST: u64 = 0;
 }
 
 /// How a thread continues. It is no enum, because the program can store any number.

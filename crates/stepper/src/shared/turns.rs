@@ -6,14 +6,7 @@ use core::sync::atomic::Ordering;
 use super::clock::{FOREVER_NS, TICK_NS};
 use super::idling::FREE_FILE_CALLS;
 use super::quick::number;
-use super::{NEVER, Phase, Shared};
-
-pub(crate) mod priority {
-    /// Of a thread that has not been given another one, so that it runs until it is.
-    pub(crate) const FIRST: u64 = u64::MAX;
-    /// Of a thread that has yielded.
-    pub(crate) const LAST: u64 = 0;
-}
+use super::{NEVER, Phase, Shared, priority};
 
 impl Shared {
     /// Chooses a thread that can run. While there are priorities, it has the highest one.

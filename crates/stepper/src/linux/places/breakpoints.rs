@@ -4,7 +4,8 @@
 //! except for those of the [`Watch`], and its code joins the [`Zones`]. Code that never runs thus gets no
 //! share of the holds, and a function that was already running is found like any other.
 //!
-//! A discovery costs a stop. So after the first ones, it takes in more and more of the neighbouring code.
+//! A discovery costs a stop. So after the first ones, it takes in more and more of the neighbouring code. That
+//! begins much later in the functions of the program's author than in libraries.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -28,7 +29,8 @@ pub(super) struct Breakpoints {
     pub(super) code: Mapped,
     /// For each function, whether it has yet to be discovered.
     unseen: Vec<bool>,
-    discoveries: u64,
+    authored_discoveries: u64,
+    other_discoveries: u64,
     zones: Zones,
     /// The places of a [`Focus`] by their addresses, and those of them that need a breakpoint. They have one
     /// beside that of their zone.
@@ -52,7 +54,7 @@ impl Breakpoints {
         let unseen = (0..file.function_count()).map(|it| learned.contains(&it)).collect();
         let focused = focus.map(|it| file.places_in(it)).unwrap_or_default();
         let spent = (0..focused.len()).collect();
-        Self { code, unseen, discoveries: 0, zones, focused, spent }
+        Self { code, unseen, authored_discoveries: 0, other_discoveries: 0, zones, focused, spent }
     }
 
     pub(super) fn arm_focus(&mut self, tracee: Tracee, random: &Random) {
@@ -88,6 +90,7 @@ impl Breakpoints {
         };
         registers.rip = address;
         watch.renew(tracee);
+        watch.note_visitor(registers.fs_base);
         let function = self.code.file.function_with(offset);
         let is_new = self.unseen[function];
         if is_new {
@@ -115,37 +118,45 @@ impl Breakpoints {
     /// `reached` is the place of the trap, which has no breakpoint now.
     fn discover(&mut self, stop: Stop<'_>, watch: &mut Watch, function: usize, reached: Place) {
         let file = &self.code.file;
-        if file.is_authored(reached.address) {
+        let is_authored = file.is_authored(function);
+        if is_authored {
             watch.note_discovery();
         }
-        self.discoveries += 1;
-        let radius = self.discoveries.saturating_sub(EXACT_DISCOVERIES) * RADIUS_STEP_BYTES;
+        let (count, exact) = if is_authored {
+            (&mut self.authored_discoveries, EXACT_AUTHORED_DISCOVERIES)
+        } else {
+            (&mut self.other_discoveries, EXACT_OTHER_DISCOVERIES)
+        };
+        *count += 1;
+        let radius = count.saturating_sub(exact) * RADIUS_STEP_BYTES;
         let functions = self.unseen_around(function, radius);
         self.unseen[functions.clone()].fill(false);
         let mut unwatched: Vec<Site> = Vec::new();
         for place in file.places_of(functions.clone()) {
             let site = self.code.site(place);
             // A call of a library counts as one step.
-            let is_offered =
-                file.is_authored(place.address) && (place.callee != Some(Callee::Own) || watch.is_by_place());
+            let is_offered = is_authored && (place.callee != Some(Callee::Own) || watch.is_by_place());
             if !(is_offered && watch.offer(site.0, place.weight)) && place.address != reached.address {
                 unwatched.push(site);
             }
             self.spent.extend(self.focused.binary_search_by_key(&place.address, |it| it.address));
         }
         Change::Disarm.make_all(stop.tracee, &unwatched);
-        let count_max = if functions.len() == 1 { ZONES_PER_FUNCTION } else { ZONES_PER_NEIGHBOURHOOD };
+        let count_max =
+            if functions.len() == 1 && is_authored { ZONES_PER_FUNCTION } else { ZONES_PER_NEIGHBOURHOOD };
         self.zones.add(stop.moment(&self.code, watch), file.offsets_of(functions), count_max);
         // The run must meet the focus even if it gets there only once.
         self.arm_focus(stop.tracee, stop.random);
     }
 
-    /// The unseen functions in a row that lie within so many bytes of one.
+    /// The unseen functions in a row that lie within so many bytes of one, and are the author's only if it is.
     fn unseen_around(&self, function: usize, radius: u64) -> Range<usize> {
         let own = self.code.file.offsets_of(function..function + 1);
         let near = self.code.file.functions_within(own.start.saturating_sub(radius)..own.end + radius);
-        let before = (near.start..function).rev().take_while(|&it| self.unseen[it]).count();
-        let after = (function..near.end).take_while(|&it| self.unseen[it]).count();
+        let is_authored = |index| self.code.file.is_authored(index);
+        let joins = |&index: &usize| self.unseen[index] && is_authored(index) == is_authored(function);
+        let before = (near.start..function).rev().take_while(joins).count();
+        let after = (function..near.end).take_while(joins).count();
         function - before..function + after
     }
 
@@ -191,8 +202,9 @@ fn load_operand(tracee: Tracee, registers: &user_regs_struct) -> Option<(u64, Ve
 /// Each start of the program copies so much code.
 const LEARNED_BYTES_MAX: u64 = 4 << 20;
 const OTHER_ZONES: u64 = 64;
-const EXACT_DISCOVERIES: u64 = 48;
-const RADIUS_STEP_BYTES: u64 = 96;
+const EXACT_AUTHORED_DISCOVERIES: u64 = 200;
+const EXACT_OTHER_DISCOVERIES: u64 = 8;
+const RADIUS_STEP_BYTES: u64 = 256;
 const ZONES_PER_FUNCTION: u64 = 16;
 const ZONES_PER_NEIGHBOURHOOD: u64 = 2;
 const CALLERS_MAX: usize = 2;

@@ -125,7 +125,7 @@ impl Probes {
         }
     }
 
-    /// Whether [`Self::start_java`] is due, because a JVM may be about to load the first of the user's classes.
+    /// Whether [`Self::start_java`] is due, because a JVM may be about to load the user's classes.
     pub(in crate::linux) fn awaits(&self, process: i32, opened: &[u8]) -> bool {
         matches!(self.0.get(&process), Some(State::StartingJava))
             && [&b".class"[..], b".jar", b".java"].iter().any(|it| opened.ends_with(it))

@@ -213,6 +213,7 @@ impl Counters {
             return Trap::Other;
         };
         let index = registers.rax % JAVA_COUNTERS;
+        watch.note_visitor(registers.fs_base);
         registers.rax = saved;
         registers.rsp += 8;
         registers.rip = handler;

@@ -57,6 +57,8 @@ enum Origin {
     Author,
     /// The standard library of C++ or Rust, as far as it is compiled into the program.
     Template,
+    /// Another module of Go.
+    Dependency,
     /// One of Go's; see [`Executable::is_container`].
     Container,
 }
@@ -103,8 +105,11 @@ impl Executable {
             let bytes = range.end.saturating_sub(range.start);
             if range.start >= end && range.end <= text.end && (1..FUNCTION_BYTES_MAX).contains(&bytes) {
                 end = range.end;
-                let origin = match go {
+                let origin = match &go {
                     Some(_) if go::is_container(name) => Origin::Container,
+                    Some(table) if !table.home(range.start).is_some_and(elf::is_users_source) => {
+                        Origin::Dependency
+                    }
                     None if symbols::is_template(name) => Origin::Template,
                     _ => Origin::Author,
                 };
@@ -216,9 +221,9 @@ impl Executable {
         self.function_at(address).is_some_and(|it| it.origin == Origin::Container)
     }
 
-    /// Whether the program's author has written the function with this address.
-    pub(super) fn is_authored(&self, address: u64) -> bool {
-        self.function_at(address).is_some_and(|it| it.origin == Origin::Author)
+    /// Whether the program's author has written the function with this index.
+    pub(super) fn is_authored(&self, function: usize) -> bool {
+        self.functions[function].origin == Origin::Author
     }
 
     pub(super) fn contains(&self, address: u64) -> bool {

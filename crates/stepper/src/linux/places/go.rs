@@ -98,6 +98,11 @@ impl Table {
         Some(describe(file(number)?, line as u64, self.name(record)?.rsplit('/').next()?))
     }
 
+    /// The file in which a function is written.
+    pub(super) fn home(&self, function: u64) -> Option<&str> {
+        Some(self.lines(function)?.next()?.1)
+    }
+
     /// Each address in a function at which the line changes, with the file and the line from there on.
     pub(super) fn lines(&self, function: u64) -> Option<impl Iterator<Item = (u64, &str, u32)>> {
         let (start, record) = self.function_at(function)?;

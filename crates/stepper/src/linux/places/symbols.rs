@@ -9,8 +9,8 @@ pub(super) fn is_own(symbol: &str) -> bool {
     (is_mangled || !symbol.starts_with('_')) && !parts.iter().chain(&of_rust).any(|it| symbol.contains(it))
 }
 
-/// Whether a function is from the standard library of C++ or Rust. Those that start a thread or call a closure
-/// do not count, because an optimised build has the author's code in them.
+/// Whether a function is from the standard library of C++ or Rust. Those that start a thread or call a
+/// closure do not count, because an optimised build has the author's code in them.
 pub(super) fn is_template(symbol: &str) -> bool {
     let begins = |text: &str, prefixes: &[&str]| prefixes.iter().any(|it| text.starts_with(it));
     let of_cpp = ["_ZSt", "_ZNSt", "_ZNKSt", "_ZNSa", "_ZN9__gnu_cxx", "_ZNK9__gnu_cxx", "_Znw", "_Zdl"];

@@ -20,23 +20,41 @@ pub(super) struct Watch {
     /// The places, each with the number of its latest visits that have offered no choice.
     addresses: SortedMap<u64, u8>,
     lifted: Option<Site>,
+    /// The thread of the latest trap, and how many of its visits in a row have offered no choice.
+    visitor: (u64, u64),
 }
 
 impl Watch {
     pub(super) fn new(interest: Interest) -> Self {
         let visits_left = interest.visits;
-        Self { interest, visits_left, discoveries: 0, addresses: SortedMap::new(), lifted: None }
+        Self {
+            interest,
+            visits_left,
+            discoveries: 0,
+            addresses: SortedMap::new(),
+            lifted: None,
+            visitor: (0, 0),
+        }
     }
 
-    /// Whether the strategy treats all visits to a place alike. A call of the program's own code is then worth
-    /// watching, because it tells the callers of a shared function apart.
+    /// Whether the strategy treats all visits to a place alike. A call of the program's own code is then
+    /// worth watching, because it tells the callers of a shared function apart.
     pub(super) fn is_by_place(&self) -> bool {
         matches!(self.interest.strategy, Strategy::Barriers | Strategy::Ranks)
     }
 
-    /// Whether further places may join.
+    /// `thread` is any number that tells it from the others.
+    pub(super) fn note_visitor(&mut self, thread: u64) {
+        if self.visitor.0 != thread {
+            self.visitor = (thread, 0);
+        }
+    }
+
+    /// Whether further places may join. A thread that works alone for long must not spend all visits.
     fn is_open(&self) -> bool {
-        self.visits_left > 0 && (self.addresses.len() as u64) < 4 * self.interest.visits
+        self.visits_left > 0
+            && self.visitor.1 < LONELY_VISITS_MAX
+            && (self.addresses.len() as u64) < 4 * self.interest.visits
     }
 
     /// Call this when one of the author's functions runs for the first time, before its places are offered.
@@ -49,6 +67,7 @@ impl Watch {
 
     /// Treating all threads at a place alike works only if the visits last for all of them.
     pub(super) fn note_thread(&mut self) {
+        self.visitor.1 = 0;
         if self.visits_left > 0 && self.is_by_place() {
             self.visits_left = self.interest.visits.min(self.visits_left + VISITS_PER_THREAD);
         }
@@ -78,6 +97,7 @@ impl Watch {
 
     /// Says whether the latest visit has offered a choice. A busy place that never does is dropped.
     pub(super) fn note_use(&mut self, address: u64, is_useful: bool) {
+        self.visitor.1 = if is_useful { 0 } else { self.visitor.1 + 1 };
         let Some(idle_visits) = self.addresses.get_mut(&address) else { return };
         *idle_visits = if is_useful { 0 } else { *idle_visits + 1 };
         if *idle_visits == IDLE_VISITS_MAX {
@@ -100,4 +120,5 @@ impl Watch {
 }
 
 const VISITS_PER_THREAD: u64 = 12;
+const LONELY_VISITS_MAX: u64 = 40;
 const IDLE_VISITS_MAX: u8 = 5;

@@ -30,13 +30,15 @@ CHECKSUM = """#include <stdio.h>
 int unused(int *number) { return ++*number; }
 int main(void) { return *(volatile unsigned char *)unused != 0x55; }
 """
-KEEPER = """import os, time
+KEEPER = """import os, socket
 import journal
 
 if os.path.exists("log"):
     journal.recover()  # fault
 journal.append()
-time.sleep(9999)
+listener = socket.create_server(("", 8000))
+while listener.accept()[0].send(b"x"):
+    continue
 print("awake")  # never
 """
 JOURNAL = """def recover():
@@ -112,7 +114,7 @@ class Coverage(InFolder):
         last = max(map(int, new_lines))
         self.assertRegex(
             self.ovid("--seeds", 2 * last, "--", "./main", status=0),
-            rf"your compiled lines reached +13 of 14 \(92 %\); no seed after seed {last} has",
+            rf"your compiled lines reached +12 of 13 \(92 %\); no seed after seed {last} has",
         )
         self.assertIn("still reached", self.ovid("--seeds", last, "--", "./main", status=0))
         self.compile(DICE)
@@ -129,13 +131,14 @@ class Coverage(InFolder):
     def test_only_a_fault_reaches_the_recovery_of_a_python_server(self):
         self.put("keeper.py", KEEPER)
         self.put("journal.py", JOURNAL)
+        self.put("ask.py", 'import socket\nsocket.create_connection(("n1", 8000)).recv(1)\n')
         self.put(
             "system.toml",
             'faults = ["kill"]\ntime-limit = 5\n[servers]\ncount = 1\nrun = "python3 keeper.py"\n'
-            'ready = "sleep 0.1"\n[test]\ncheck = "true"\n',
+            'ready = "sleep 0.1"\n[test]\ncheck = "python3 ask.py"\n',
         )
         self.ovid("--seeds", 3, "--coverage=lines.info", status=0)
-        texts = {"journal.py": JOURNAL, "keeper.py": KEEPER}
+        texts = {"ask.py": "", "journal.py": JOURNAL, "keeper.py": KEEPER}
         self.assertEqual(self.missed(), {name: marked(text, "never") for name, text in texts.items()})
         self.ovid("--seed", 1, "--only-faults=none", "--coverage=lines.info", status=0)
         self.assertEqual(

@@ -108,13 +108,14 @@ impl Subject {
     /// The seeds in which a race of schedules.c happens.
     fn failures(&mut self, strategy: Strategy, way: &str) -> Vec<u64> {
         self.strategy = Some(strategy);
-        (1..=40).filter(|&seed| self.run(way, seed, u64::MAX).0 != CORRECT).collect()
+        (1..=80).filter(|&seed| self.run(way, seed, u64::MAX).0 != CORRECT).collect()
     }
 
-    /// The strategy finds a race that delays seldom do, keeps a correct program correct, and repeats.
-    fn check_strategy(&mut self, strategy: Strategy, way: &str) {
-        let (by_delays, found) = (self.failures(Strategy::Delays, way), self.failures(strategy, way));
-        assert!(found.len() > 2 * by_delays.len().max(1), "{found:?} {by_delays:?}");
+    /// The strategy finds a race that another seldom does, keeps a correct program correct, and repeats.
+    /// Returns the first failing run's holds.
+    fn check_strategy(&mut self, strategy: Strategy, way: &str, other: Strategy) -> Vec<(u32, Hold)> {
+        let (by_other, found) = (self.failures(other, way), self.failures(strategy, way));
+        assert!(found.len() > 2 * by_other.len().max(1), "{found:?} {by_other:?}");
         let failure = self.run(way, found[0], u64::MAX);
         assert_eq!(failure.0, "0\n");
         assert_eq!(finish(&mut self.start(way, found[0], u64::MAX, false)), failure);
@@ -125,6 +126,7 @@ impl Subject {
             assert_eq!(correct.0, CORRECT);
             assert_eq!(self.run("correct", seed, u64::MAX), correct);
         }
+        failure.1
     }
 
     fn check(&self) {
@@ -140,7 +142,9 @@ impl Subject {
         let runs = SEEDS.map(|seed| (seed, self.run("racy", seed, u64::MAX)));
         let names_line =
             |holds: &[(u32, Hold)]| holds.iter().any(|it| it.1.text.contains(&format!("at {line}")));
-        let mut failures = runs.filter(|(_, (count, holds))| count != CORRECT && names_line(holds));
+        // A torn slice can also crash Go.
+        let mut failures =
+            runs.filter(|(_, (count, holds))| !["", CORRECT].contains(&count.as_str()) && names_line(holds));
         let (seed, failure) = failures.next().expect("the race is found");
         assert!(failure.0.trim().parse::<u32>().unwrap() < 200);
 
@@ -211,29 +215,26 @@ fn schedules(flag: &str) -> Option<Subject> {
 #[test]
 fn barriers_stop_a_whole_crowd_at_one_line() {
     let Some(mut subject) = schedules("-O0") else { return };
-    subject.check_strategy(Strategy::Barriers, "crowd");
-    let seed = subject.failures(Strategy::Barriers, "crowd")[0];
-    let (_, holds) = subject.run("crowd", seed, u64::MAX);
+    let holds = subject.check_strategy(Strategy::Barriers, "crowd", Strategy::Delays);
     assert!(holds.iter().filter(|it| it.1.place.starts_with(&subject.line_with("CROWD"))).count() > 20);
 }
 
 #[test]
 fn ranks_make_a_crowd_act_as_one_thread() {
     let Some(mut subject) = schedules("-O0") else { return };
-    subject.check_strategy(Strategy::Ranks, "crowd");
+    subject.check_strategy(Strategy::Ranks, "crowd", Strategy::Pos);
 }
 
 #[test]
 fn pos_switches_threads_at_many_places_in_a_row() {
     let Some(mut subject) = schedules("-O0") else { return };
-    subject.check_strategy(Strategy::Pos, "alternation");
+    subject.check_strategy(Strategy::Pos, "alternation", Strategy::Delays);
 }
 
 #[test]
 fn pct_lets_one_thread_stand_still() {
     let Some(mut subject) = schedules("-O0") else { return };
-    assert!(subject.failures(Strategy::Pct, "standstill").len() > 1);
-    assert_eq!(subject.failures(Strategy::Pct, "correct"), [0; 0]);
+    subject.check_strategy(Strategy::Pct, "standstill", Strategy::Ranks);
 }
 
 #[test]

@@ -35,8 +35,10 @@ static void *alternate(void *own) {
 
 // One thread must stand still at one point while the other does all of its work.
 static void *sample(void *unused) {
-    int before = steps;
-    if (steps - before == 30) has_failed = 1;
+    for (int round = 0; round < 30; round++) {
+        int before = steps;
+        if (steps - before == 30) has_failed = 1;
+    }
     return unused;
 }
 

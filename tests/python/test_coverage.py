@@ -119,7 +119,15 @@ class Coverage(InFolder):
         self.assertIn("still reached", self.ovid("--seeds", last, "--", "./main", status=0))
         self.compile(DICE)
         self.assertNotIn("lines reached", self.ovid("--seeds", 2, "--", "./main", status=0))
-        self.assertIn("(-g)", self.ovid("--seeds", 2, "--coverage=lines.info", "--", "./main", status=0))
+        self.assertIn("and -g for C", self.ovid("--seeds", 2, "--coverage=lines.info", "--", "./main", status=0))
+
+    def test_a_program_counts_only_with_its_sources(self):
+        self.compile(DICE, "-g", f"-fdebug-prefix-map={self.folder}=/usr/src/app")
+        run = ("--seeds", 24, "--coverage=lines.info", "--", "./main")
+        self.ovid(*run, status=0)
+        self.assertEqual(self.missed(), {"main.c": marked(DICE, "never")})
+        (self.folder / "main.c").unlink()
+        self.assertIn("none were found", self.ovid(*run, status=0))
 
     def test_a_program_that_reads_its_own_code_is_not_blamed(self):
         self.compile(CHECKSUM, "-g", "-fcf-protection=none")

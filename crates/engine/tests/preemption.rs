@@ -234,7 +234,7 @@ fn pos_switches_threads_at_many_places_in_a_row() {
 #[test]
 fn pct_lets_one_thread_stand_still() {
     let Some(mut subject) = schedules("-O0") else { return };
-    subject.check_strategy(Strategy::Pct, "standstill", Strategy::Ranks);
+    subject.check_strategy(Strategy::Pct, "standstill", Strategy::Pos);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use ovid_sorted::{SortedMap, SortedSet};
 #[derive(Clone)]
 pub struct Coverage {
     table: Arc<Mutex<Table>>,
-    has_interpreters: bool,
+    is_thorough: bool,
 }
 
 /// One line of the user's code that has instructions.
@@ -63,9 +63,10 @@ pub(crate) struct Run {
 thread_local!(static CURRENT: RefCell<Option<Run>> = const { RefCell::new(None) });
 
 impl Coverage {
-    /// Python and Java are measured only if `has_interpreters`, because that slows them down in every run.
-    pub fn new(has_interpreters: bool) -> Self {
-        Self { table: Arc::default(), has_interpreters }
+    /// Unless it `is_thorough`, it measures only compiled programs whose sources are still where they were
+    /// built. Python and Java are slowed down in every run, and other programs are seldom the user's.
+    pub fn new(is_thorough: bool) -> Self {
+        Self { table: Arc::default(), is_thorough }
     }
 
     /// Measures the programs that the calling thread starts during `work`, as the run with this number. A
@@ -109,8 +110,8 @@ impl Run {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    pub(crate) fn has_interpreters(&self) -> bool {
-        self.coverage.has_interpreters
+    pub(crate) fn is_thorough(&self) -> bool {
+        self.coverage.is_thorough
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
@@ -124,9 +125,10 @@ impl Run {
         *reached > self.number
     }
 
-    pub(crate) fn reach(&self, LineId(id): LineId) {
+    /// Returns whether it is news.
+    pub(crate) fn reach(&self, LineId(id): LineId) -> bool {
         let reached = &mut self.table().firsts[id as usize].1;
-        *reached = self.number.min(*reached);
+        std::mem::replace(reached, self.number.min(*reached)) > self.number
     }
 
     pub(crate) fn omit(&self, why: &'static str) {

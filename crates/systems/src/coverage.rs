@@ -69,7 +69,7 @@ impl Reach {
     /// A row of the summary. `seeds` are those that have run, in order.
     pub(crate) fn describe(&self, seeds: &[u64]) -> String {
         if self.lines == 0 {
-            return "none were found. They need debug information (-g), or Go, Java or Python".to_owned();
+            return "none were found. That needs the sources, and -g for C, C++ and Rust".to_owned();
         }
         let total = format!("{} of {} ({} %)", self.reached, self.lines, 100 * self.reached / self.lines);
         let Some((&last, _)) = self.new_lines.last_key_value().filter(|_| seeds.len() > 1) else {
@@ -156,25 +156,24 @@ impl<'a> Sources<'a> {
         Self { folder, absolute: folder.canonicalize().unwrap_or_else(|_| folder.to_owned()), index: None }
     }
 
-    /// The path from the user's working directory, or else the program's name for the file. Java names no
-    /// folder, so a file that the project lacks is a dependency's.
+    /// The path from the user's working directory, or an absolute one outside the project. `None` if this
+    /// machine lacks the file, as for a server that someone else has built.
     fn find(&mut self, name: &str) -> Option<String> {
-        let given = Path::new(name);
-        let real = self.absolute.join(given).canonicalize().ok();
-        let inside = real.as_ref().and_then(|it| Some(it.strip_prefix(&self.absolute).ok()?.to_owned()));
-        match inside.or_else(|| self.only_match(given)) {
-            Some(path) => Some(tidy(&self.folder.join(path)).to_string_lossy().into_owned()),
-            None if given.extension().is_some_and(|it| OF_THE_JVM.iter().any(|other| it == *other)) => None,
-            None => Some(real.unwrap_or_else(|| tidy(given)).to_string_lossy().into_owned()),
-        }
+        let path = match self.absolute.join(name).canonicalize() {
+            Ok(real) => real.strip_prefix(&self.absolute).map_or_else(|_| real.clone(), Path::to_owned),
+            Err(_) => self.only_match(Path::new(name))?,
+        };
+        Some(tidy(&self.folder.join(path)).to_string_lossy().into_owned())
     }
 
-    /// The one file whose path ends with a relative one.
+    /// The one file that a path can mean. Java's lacks the first folders, and that of an image or of
+    /// `-trimpath` has others before the project's.
     fn only_match(&mut self, given: &Path) -> Option<PathBuf> {
-        let name = Path::new(given.file_name().filter(|_| given.is_relative())?);
         let index = self.index.get_or_insert_with(|| index_of(&self.absolute));
-        let mut matches = index.get(name)?.iter().filter(|it| it.ends_with(given));
-        matches.next().filter(|_| matches.next().is_none()).cloned()
+        let namesakes = index.get(Path::new(given.file_name()?))?;
+        let mut longer = namesakes.iter().filter(|it| it.ends_with(given));
+        let shorter = || namesakes.iter().filter(|it| given.ends_with(it)).max_by_key(|it| it.iter().count());
+        longer.next().filter(|_| longer.next().is_none()).or_else(shorter).cloned()
     }
 }
 
@@ -201,5 +200,4 @@ fn tidy(path: &Path) -> PathBuf {
     path.components().filter(|it| *it != Component::CurDir).collect()
 }
 
-const OF_THE_JVM: [&str; 5] = ["java", "kt", "scala", "clj", "groovy"];
 const ENTRIES_MAX: usize = 500_000;

@@ -63,7 +63,7 @@ impl Probes {
         let run = Run::current()?;
         match language {
             Language::Compiled => Some(0..0),
-            Language::Python | Language::Java => run.has_interpreters().then_some(stubs::MEMORY),
+            Language::Python | Language::Java => run.is_thorough().then_some(stubs::MEMORY),
             Language::OtherInterpreted => {
                 run.omit("Programs in Node.js, Ruby and PyPy are not measured.");
                 None

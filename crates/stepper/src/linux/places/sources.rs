@@ -11,7 +11,12 @@ use super::{go, instructions};
 use crate::linux::elf::{self, Reader};
 
 /// Calls `add` with each instruction at which a part of a line begins, and with the line's file and number.
-pub(super) fn for_each_line(file: &Executable, mut add: impl FnMut(Site, &str, u32)) {
+/// `is_wanted` gets the paths of source files and of their folders.
+pub(super) fn for_each_line(
+    file: &Executable,
+    is_wanted: &dyn Fn(&str) -> bool,
+    mut add: impl FnMut(Site, &str, u32),
+) {
     let mut decoded: (Range<u64>, Vec<Site>) = (0..0, Vec::new());
     let mut offer = |address: u64, path: &str, number: u32| {
         if !decoded.0.contains(&address) {
@@ -23,19 +28,20 @@ pub(super) fn for_each_line(file: &Executable, mut add: impl FnMut(Site, &str, u
         }
     };
     match file.go() {
-        Some(table) => lines_of_go(table, &mut offer),
-        None => _ = lines_of_dwarf(file, &mut offer),
+        Some(table) => lines_of_go(table, is_wanted, &mut offer),
+        None => _ = lines_of_dwarf(file, is_wanted, &mut offer),
     }
 }
 
-fn lines_of_go(table: &go::Table, offer: &mut impl FnMut(u64, &str, u32)) {
+fn lines_of_go(table: &go::Table, is_wanted: &dyn Fn(&str) -> bool, offer: &mut impl FnMut(u64, &str, u32)) {
     let folder = |path: &str| path.rfind('/').unwrap_or(0);
     let functions = table.own_functions().filter(|(_, name)| !go::is_container(name));
     let homes = functions.filter_map(|(range, _)| Some((range.start, table.home(range.start)?)));
     let homes: Vec<_> = homes.filter(|(_, path)| elf::is_users_source(path)).collect();
     // The standard library is inlined from a folder that has no fixed name.
-    let folders: SortedSet<_> = homes.iter().map(|(_, path)| &path[..folder(path)]).collect();
-    for &(start, _) in &homes {
+    let mut folders: SortedSet<_> = homes.iter().map(|(_, path)| &path[..folder(path)]).collect();
+    folders.retain(|it| is_wanted(it));
+    for &(start, _) in homes.iter().filter(|(_, path)| folders.contains(&path[..folder(path)])) {
         for (address, path, number) in table.lines(start).into_iter().flatten() {
             if number > 0 && folders.contains(&path[..folder(path)]) {
                 offer(address, path, number);
@@ -44,13 +50,20 @@ fn lines_of_go(table: &go::Table, offer: &mut impl FnMut(u64, &str, u32)) {
     }
 }
 
-fn lines_of_dwarf(file: &Executable, offer: &mut impl FnMut(u64, &str, u32)) -> Option<()> {
+fn lines_of_dwarf(
+    file: &Executable,
+    is_wanted: &dyn Fn(&str) -> bool,
+    offer: &mut impl FnMut(u64, &str, u32),
+) -> Option<()> {
     let dwarf = file.dwarf()?;
     let mut headers = dwarf.units();
     while let Some(header) = headers.next().ok()? {
         let Ok(unit) = dwarf.unit(header) else { continue };
         let home = unit.comp_dir.as_ref().map(text).unwrap_or_default();
-        let Some(program) = unit.line_program.clone().filter(|_| elf::is_users_source(&format!("{home}/")))
+        let Some(program) = unit
+            .line_program
+            .clone()
+            .filter(|_| elf::is_users_source(&format!("{home}/")) && is_wanted(&home))
         else {
             continue;
         };
@@ -65,7 +78,7 @@ fn lines_of_dwarf(file: &Executable, offer: &mut impl FnMut(u64, &str, u32)) -> 
                 let parts = entry.directory(header).into_iter().chain([entry.path_name()]);
                 let parts = parts.filter_map(|it| Some(text(&dwarf.attr_string(&unit, it).ok()?)));
                 let path: PathBuf = [home.clone()].into_iter().chain(parts).collect();
-                Some(path.to_str()?.to_owned()).filter(|it| elf::is_users_source(it))
+                Some(path.to_str()?.to_owned()).filter(|it| elf::is_users_source(it) && is_wanted(it))
             });
             // A jump can enter a line in its middle, but hardly ever before its beginning has run.
             let position = Some((row.file_index(), number));

@@ -1,12 +1,13 @@
 //! The probes in compiled code.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use crate::coverage::{Probe, Run};
 use crate::host::tracee::Tracee;
 use crate::linux::places::executable::Mapped;
 use crate::linux::places::sources;
-use crate::linux::places::text::Change;
+use crate::linux::places::text::{Change, Site};
 
 /// Those of one file.
 #[derive(Clone)]
@@ -27,7 +28,8 @@ impl Lines {
         let mut table = run.table();
         if !table.probes.contains_key(&file.identity) {
             let mut probes = Vec::new();
-            sources::for_each_line(file, |(address, first_byte), path, number| {
+            let is_wanted = |path: &str| run.is_thorough() || Path::new(path).exists();
+            sources::for_each_line(file, &is_wanted, |(address, first_byte), path, number| {
                 probes.extend(table.line(path, number).map(|line| Probe { address, first_byte, line }));
             });
             probes.sort_by_key(|it| it.address);
@@ -45,11 +47,25 @@ impl Lines {
     /// Returns whether an invalid instruction was one of the probes.
     pub(super) fn visit(&self, tracee: Tracee, address: u64) -> bool {
         let found = self.probes.binary_search_by_key(&address.wrapping_sub(self.bias), |it| it.address);
-        let Ok(probe) = found.map(|index| self.probes[index]) else { return false };
-        let is_ours = Change::Unprobe.make(tracee, (address, probe.first_byte));
-        if let Some(run) = Run::current().filter(|_| is_ours) {
-            run.reach(probe.line);
+        let Some(index) = found.ok().filter(|&it| Change::Unprobe.make(tracee, self.site(&self.probes[it])))
+        else {
+            return false;
+        };
+        if let Some(run) = Run::current().filter(|run| !run.reach(self.probes[index].line)) {
+            // Another host has been here, or another run from the same snapshot, so more probes are stale.
+            let near = &self.probes[index.saturating_sub(SWEPT)..self.probes.len().min(index + SWEPT)];
+            let mut table = run.table();
+            let stale: Vec<_> =
+                near.iter().filter(|it| !run.load(&mut table, it.line)).map(|it| self.site(it)).collect();
+            drop(table);
+            Change::Unprobe.make_all(tracee, &stale);
         }
-        is_ours
+        true
+    }
+
+    fn site(&self, probe: &Probe) -> Site {
+        (probe.address.wrapping_add(self.bias), probe.first_byte)
     }
 }
+
+const SWEPT: usize = 128;

@@ -56,7 +56,7 @@ impl JavaLines {
             self.add_class(tracee, &method, run);
         }
         if let Some(line) = self.marked.remove(&address) {
-            run.inspect(|run| run.reach(line));
+            run.inspect(|run| _ = run.reach(line));
             stubs::mark(tracee, address..address + 1, |_| false);
         }
         if let Some(slot) = read_word(tracee, registers.rbp, METHOD_IN_FRAME).map(stubs::slot)

@@ -141,7 +141,7 @@ impl PythonLines {
         else {
             return stubs::mark(tracee, address..address + 1, |_| false);
         };
-        Run::current().inspect(|run| run.reach(line));
+        Run::current().inspect(|run| _ = run.reach(line));
         for (addresses, ..) in marked.lines.iter().filter(|it| it.1 == number) {
             stubs::mark(tracee, addresses.clone(), |_| false);
         }

@@ -106,7 +106,7 @@ impl Breakpoints {
             return Trap::Passed;
         } else {
             self.spent.extend(self.focused.binary_search_by_key(&place.address, |it| it.address));
-            visit.familiarity = self.zones.note_hit(stop.moment(&self.code, watch), place, offset) / 4;
+            visit.familiarity = self.zones.note_hit(stop.moment(&self.code, watch), place, offset);
         }
         let Some(text) = self.describe(tracee, place.address, registers.rbp) else { return Trap::Passed };
         let update = place.is_divisible.then(|| load_operand(tracee, registers)).flatten();

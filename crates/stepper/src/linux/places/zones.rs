@@ -2,7 +2,8 @@
 //!
 //! That code is divided into *zones*, each with at most one breakpoint. One that is reached disappears, and
 //! its zone rests. One that is not reached moves on, ever more rarely. So a trap costs one stop, and a path
-//! that runs for the first time finds breakpoints waiting.
+//! that runs for the first time finds breakpoints waiting. Such a path may share its zone with a busy one, so
+//! a zone that rests still guards one of the places that have never trapped.
 
 use std::ops::Range;
 
@@ -37,7 +38,12 @@ pub(super) struct Moment<'a> {
 struct Zone {
     offsets: Range<u64>,
     armed: Option<Place>,
+    /// These three are ticks.
+    armed_at: u64,
+    rests_until: u64,
     due: u64,
+    /// The addresses of the places that have trapped.
+    reached: SortedSet<u64>,
     hits: u64,
     /// How many breakpoints in a row were not reached.
     misses: u64,
@@ -73,24 +79,31 @@ impl Zones {
         let live: Vec<_> = self.zones.values().filter(|it| it.hits > 0).map(|it| it.offsets.start).collect();
         for &start in &live {
             if moment.random.below(live.len() as u64) < PROVOKED_ZONES {
-                self.zone(start).misses /= 2;
+                let zone = self.zone(start);
+                (zone.misses, zone.rests_until) = (zone.misses / 2, 0);
                 self.move_on(Moment { tick: moment.tick + LIVE_LIFETIME_TICKS, ..moment }, start);
             }
         }
     }
 
-    /// Notes that a thread has removed a breakpoint. Returns how often that has happened in its zone.
+    /// Notes that a thread has removed a breakpoint, and returns the place's familiarity.
     pub(super) fn note_hit(&mut self, moment: Moment<'_>, place: Place, offset: u64) -> u64 {
         // A process that shares the memory may have set the breakpoint.
         let Some((&start, _)) = self.zones.range(..=offset).next_back() else { return 0 };
-        let zone = self.zone(start);
-        zone.armed.take_if(|it| it.address == place.address);
-        zone.hits += 1;
-        zone.misses = 0;
-        zone.live = offset.min(zone.offsets.end - 1);
-        let hits = zone.hits;
-        self.plan(start, moment.tick + 1 + moment.random.below(hits));
-        hits
+        let (zone, tick) = (self.zone(start), moment.tick);
+        let was_armed = zone.armed.take_if(|it| it.address == place.address).is_some();
+        let is_first = zone.reached.insert(place.address);
+        let is_rare = was_armed && is_first && tick >= zone.armed_at + RARE_TICKS;
+        if tick >= zone.rests_until {
+            zone.hits += 1;
+            zone.misses = 0;
+            zone.live = offset.min(zone.offsets.end - 1);
+            zone.rests_until = tick + 1 + moment.random.below(zone.hits);
+        }
+        let familiarity = if is_rare { 0 } else { zone.hits / 4 };
+        let due = if zone.offsets.end - start <= FINE_BYTES_MAX { tick + 1 } else { zone.rests_until };
+        self.plan(start, due);
+        familiarity
     }
 
     fn move_on(&mut self, moment: Moment<'_>, start: u64) {
@@ -99,11 +112,19 @@ impl Zones {
         if let Some(old) = zone.armed.take() {
             Change::Disarm.make(tracee, code.site(old));
         }
-        let new = zone.choose(code, random).filter(|&it| !watch.contains(code.site(it).0));
+        let is_resting = tick < zone.rests_until;
+        let new = zone.choose(code, is_resting, random).filter(|&it| !watch.contains(code.site(it).0));
         zone.armed = new.filter(|&it| Change::Arm.make(tracee, code.site(it)));
-        zone.misses += 1;
-        let lifetime_ticks = zone.misses * if zone.hits > 0 { LIVE_LIFETIME_TICKS } else { LIFETIME_TICKS };
-        self.plan(start, tick + 1 + random.below(2 * lifetime_ticks));
+        zone.armed_at = tick;
+        let due = if is_resting {
+            zone.rests_until
+        } else {
+            zone.misses += 1;
+            let lifetime_ticks =
+                zone.misses * if zone.hits > 0 { LIVE_LIFETIME_TICKS } else { LIFETIME_TICKS };
+            tick + 1 + random.below(2 * lifetime_ticks)
+        };
+        self.plan(start, due);
     }
 
     fn plan(&mut self, start: u64, due: u64) {
@@ -118,22 +139,29 @@ impl Zones {
 }
 
 impl Zone {
-    fn choose(&self, code: &Mapped, random: &Random) -> Option<Place> {
+    fn choose(&self, code: &Mapped, is_resting: bool, random: &Random) -> Option<Place> {
         let mut offsets = self.offsets.clone();
         let half = (offsets.end - offsets.start) / 2;
-        if self.hits > 0 && half > NEAR_BYTES.start && random.one_in(2) {
+        if !is_resting && self.hits > 0 && half > NEAR_BYTES.start && random.one_in(2) {
             let distance = random.spread(NEAR_BYTES.start..NEAR_BYTES.end.min(half));
             offsets.start = offsets.start.max(self.live.saturating_sub(distance));
             offsets.end = offsets.end.min(self.live + distance);
         }
         let at = offsets.start + random.below(offsets.end - offsets.start);
-        let places = code.file.places_near(at, &offsets);
+        let places = code
+            .file
+            .places_near(at, &offsets)
+            .filter(|it| !is_resting || !self.reached.contains(&it.address));
         let mut shares = places.flat_map(|&place| std::iter::repeat_n(place, place.weight.into()));
         shares.nth(random.below(shares.clone().count().max(1) as u64) as usize)
     }
 }
 
 const ZONE_BYTES_MIN: u64 = 256;
+/// A larger zone has too many places to try them all.
+const FINE_BYTES_MAX: u64 = 512;
+/// A place whose breakpoint has waited for so long is not on a busy path.
+const RARE_TICKS: u64 = 4;
 const NEAR_BYTES: Range<u64> = 32..4096;
 /// The mean lifetime of a breakpoint grows by this much with each miss. A live zone is one that has been hit.
 const LIFETIME_TICKS: u64 = 6;

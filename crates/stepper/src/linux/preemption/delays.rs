@@ -24,41 +24,41 @@ pub(super) struct Situation<'a> {
 
 impl Situation<'_> {
     pub(super) fn choose_delay(self, random: &Random) -> Option<u64> {
-        let duration_ns = random.one_in(self.odds()).then(|| self.duration_ns(random))?;
-        Some(duration_ns.min(self.left_ns)).filter(|&it| it >= BRIEF_NS.start)
-    }
-
-    /// A delay begins at one visit in so many.
-    fn odds(self) -> u64 {
-        let Self { visit, until_rival_ns, is_busy, is_any_held, .. } = self;
+        let Self { visit, left_ns, until_rival_ns, is_busy, is_any_held } = self;
         let is_preferred = visit.is_own && !is_any_held;
-        if is_preferred && is_busy && until_rival_ns > BRIEF_NS.end {
-            // Without a rival to lose, a delay can only help.
-            return 1;
-        }
-        // The first place on a path must not always be the one, and a rival should mostly finish its work.
-        let odds = if is_preferred || visit.is_rare() { 2 } else { 6 };
-        let is_promising = visit.is_rare() || is_busy || until_rival_ns == 0;
-        if is_promising { odds } else { odds * (4 + 2 * visit.familiarity) }
+        let duration_ns =
+            if is_busy && is_preferred && until_rival_ns > BRIEF_NS.end && left_ns > REPLY_NS.end {
+                // Without a rival to lose, a delay can only help.
+                random.spread(REPLY_NS)
+            } else if !random.one_in(if is_preferred || visit.is_rare() { 2 } else { 6 }) {
+                // The first place on a path must not always be the one, and a rival should finish its work.
+                return None;
+            } else if self.deserves_long_delay(random) {
+                self.long_delay_ns(random)
+            } else {
+                (until_rival_ns == 0).then(|| random.spread(BRIEF_NS))?
+            };
+        Some(duration_ns.min(left_ns)).filter(|&it| it >= BRIEF_NS.start)
     }
 
-    fn duration_ns(self, random: &Random) -> u64 {
-        let Self { visit, left_ns, until_rival_ns, .. } = self;
-        if until_rival_ns == 0 && !visit.is_rare() && !random.one_in(4) {
-            random.spread(BRIEF_NS)
-        } else if (LONG_NS.start..left_ns.min(WAIT_NS_MAX)).contains(&until_rival_ns) {
-            until_rival_ns + BRIEF_NS.end
-        } else if random.one_in(if visit.is_rare() { 4 } else { 16 }) {
-            // Long enough for a timeout on another host.
-            random.spread(MESSAGE_NS.end..left_ns.max(MESSAGE_NS.end))
-        } else {
-            random.spread(MESSAGE_NS)
+    /// The last of the budget is left to brief delays, of which it buys many.
+    fn deserves_long_delay(self, random: &Random) -> bool {
+        let odds = if self.is_busy { 2 } else { 4 + 2 * self.visit.familiarity };
+        self.visit.is_rare() || self.left_ns > LONG_NS.end && random.one_in(odds)
+    }
+
+    /// Until a rival's timer, or a message, or now and then a timeout on another host.
+    fn long_delay_ns(self, random: &Random) -> u64 {
+        if (LONG_NS.start..self.left_ns.min(WAIT_NS_MAX)).contains(&self.until_rival_ns) {
+            return self.until_rival_ns + BRIEF_NS.end;
         }
+        let stalls = self.left_ns > LONG_NS.end && random.one_in(if self.visit.is_rare() { 4 } else { 16 });
+        random.spread(if stalls { LONG_NS.end..self.left_ns } else { LONG_NS })
     }
 }
 
-/// Enough for a message or a reply to arrive.
-const MESSAGE_NS: Range<u64> = 750_000..5_000_000;
+/// Enough for a reply, or for the next request of a busy host.
+const REPLY_NS: Range<u64> = 1_500_000..6_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -82,7 +82,7 @@ mod tests {
     fn a_busy_host_without_a_ready_rival_always_waits_for_a_message() {
         let visit = own(9);
         let busy = Situation { is_busy: true, ..idle(&visit, 50 * MS, u64::MAX) };
-        assert_eq!(delays(busy).iter().filter(|&&it| it >= MESSAGE_NS.start).count(), 1000);
+        assert_eq!(delays(busy).iter().filter(|&&it| it >= REPLY_NS.start).count(), 1000);
         assert!(delays(Situation { until_rival_ns: 0, ..busy }).len() < 600);
         assert!(delays(Situation { is_any_held: true, ..busy }).len() < 300);
     }

@@ -119,7 +119,9 @@ class Coverage(InFolder):
         self.assertIn("still reached", self.ovid("--seeds", last, "--", "./main", status=0))
         self.compile(DICE)
         self.assertNotIn("lines reached", self.ovid("--seeds", 2, "--", "./main", status=0))
-        self.assertIn("and -g for C", self.ovid("--seeds", 2, "--coverage=lines.info", "--", "./main", status=0))
+        self.assertIn(
+            "and -g for C", self.ovid("--seeds", 2, "--coverage=lines.info", "--", "./main", status=0)
+        )
 
     def test_a_program_counts_only_with_its_sources(self):
         self.compile(DICE, "-g", f"-fdebug-prefix-map={self.folder}=/usr/src/app")

@@ -4,8 +4,8 @@
 //! except for those of the [`Watch`], and its code joins the [`Zones`]. Code that never runs thus gets no
 //! share of the holds, and a function that was already running is found like any other.
 //!
-//! A discovery costs a stop. So after the first ones, it takes in more and more of the neighbouring code. That
-//! begins much later in the functions of the program's author than in libraries.
+//! A discovery costs a stop. So after the first ones, it takes in more and more of the neighbouring code.
+//! That begins much later in the functions of the program's author than in libraries.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -149,7 +149,7 @@ impl Breakpoints {
         self.arm_focus(stop.tracee, stop.random);
     }
 
-    /// The unseen functions in a row that lie within so many bytes of one, and are the author's only if it is.
+    /// The unseen functions in a row within so many bytes of one. They are the author's only if it is.
     fn unseen_around(&self, function: usize, radius: u64) -> Range<usize> {
         let own = self.code.file.offsets_of(function..function + 1);
         let near = self.code.file.functions_within(own.start.saturating_sub(radius)..own.end + radius);

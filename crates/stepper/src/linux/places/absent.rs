@@ -82,7 +82,7 @@ impl Places {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Probes;
+pub(super) struct Probes(());
 
 #[expect(dead_code, reason = "the real module needs them")]
 pub(super) struct Subject<'a> {

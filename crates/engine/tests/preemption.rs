@@ -232,9 +232,12 @@ fn pos_switches_threads_at_many_places_in_a_row() {
 }
 
 #[test]
-fn pct_lets_one_thread_stand_still() {
+fn pct_lets_one_thread_stand_still_with_few_switches() {
     let Some(mut subject) = schedules("-O0") else { return };
-    subject.check_strategy(Strategy::Pct, "standstill", Strategy::Pos);
+    let holds = subject.check_strategy(Strategy::Pct, "standstill", Strategy::Delays);
+    subject.strategy = Some(Strategy::Pos);
+    let by_pos = (1..=10).map(|seed| subject.run("standstill", seed, u64::MAX).1.len()).max().unwrap();
+    assert!(2 * holds.len() < by_pos, "{by_pos} {holds:?}");
 }
 
 #[test]

@@ -91,7 +91,7 @@ impl<E> Recording<E> {
         let heading = match (of_test, near.is_empty()) {
             (None, true) => "",
             (None, false) => " These holds coincide with the failure:",
-            (Some(_), true) => " None of the latest holds was during the failed test.",
+            (Some(_), true) => " None of the latest holds began during the failed test.",
             (Some(_), false) => " The last holds during the failed test:",
         };
         let advice = if self.case.steering.is_some() || self.case.holds.is_some() {

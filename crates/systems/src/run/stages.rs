@@ -106,11 +106,12 @@ pub(super) fn record(
     Ok(recording)
 }
 
-/// Whether a hold was during a failed test, and not in the thread of another of the `tests`.
+/// Whether a hold began during a failed test, and not in the thread of another of the `tests`. One that began
+/// earlier is mostly in a thread that the previous test is leaving behind.
 fn is_hold_of(test: &TestResult, tests: &[TestResult], hold: &Hold) -> bool {
     let is_foreign = |thread: &str| !test.has_thread(thread) && tests.iter().any(|it| it.has_thread(thread));
-    test.overlaps(&(Time::from_nanos(hold.during_ns.start)..=Time::from_nanos(hold.during_ns.end)))
-        && !hold.thread.as_deref().is_some_and(is_foreign)
+    let start = Time::from_nanos(hold.during_ns.start);
+    test.overlaps(&(start..=start)) && !hold.thread.as_deref().is_some_and(is_foreign)
 }
 
 impl<'a> Stages<'a> {

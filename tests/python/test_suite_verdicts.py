@@ -176,8 +176,11 @@ class Verdicts(WithSuite):
 
     def test_a_report_names_only_the_holds_of_the_failed_test(self):
         self.suite(THREADED, "class U(unittest.TestCase):\n    test_calm = T.test_calm\n")
-        self.search("--", *UNITTEST, status=1, seeds=1)
-        holds = self.text.partition("holds during the failed test")[2]
+        holds = ""
+        # Not every seed has a hold in that test.
+        for seed in range(1, 5):
+            self.search("--seed", seed, "--", *UNITTEST, status=1, seeds=1)
+            holds += self.text.partition("holds during the failed test")[2]
         self.assertRegex(holds, r"was held .* test_t\.py:\d+ in racy")
         self.assertNotIn(" in calm", holds)
 

@@ -87,6 +87,7 @@ pub(super) struct Process {
     pub(super) patches: Vec<(u64, [Vec<u8>; 2])>,
     pub(super) loops: Loops,
     /// Whether its loader has yet to make a call.
+    #[cfg_attr(target_arch = "aarch64", expect(dead_code, reason = "only x86-64 traps instructions"))]
     pub(super) is_loader_starting: bool,
     /// The address below which `layout` puts its mappings.
     pub(super) mapping_ceiling: u64,

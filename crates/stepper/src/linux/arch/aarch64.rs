@@ -166,10 +166,7 @@ impl Stepper {
     pub(super) fn trap_instructions(&self, _: Tracee, _has_loader: bool) {}
 
     #[expect(clippy::unnecessary_wraps, reason = "it can fail on x86-64")]
-    pub(super) fn finish_traps(
-        &self,
-        _: &crate::host::call::Call,
-    ) -> Result<(), super::trace_error::TraceError> {
+    pub(super) fn finish_traps(&self, _: &Call) -> Result<(), TraceError> {
         Ok(())
     }
 

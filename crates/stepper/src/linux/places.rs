@@ -282,6 +282,12 @@ fn describe(file: &str, line: u64, function: &str) -> String {
     }
 }
 
+/// Replaces the entries of an interpreter's table, which may be read-only.
+fn redirect(tracee: Tracee, (address, entries): Table) -> Option<()> {
+    let bytes = entries.map(u64::to_le_bytes).concat();
+    tracee.write(address, &bytes).or_else(|_| tracee.patch(address, &bytes)).ok()
+}
+
 fn read_word(tracee: Tracee, base: u64, offset: u64) -> Option<u64> {
     tracee.read_words(base.wrapping_add(offset)).ok().map(|[word]| word)
 }

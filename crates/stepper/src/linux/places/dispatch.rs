@@ -14,7 +14,7 @@ use ovid_sorted::{SortedMap, SortedSet};
 use super::hotspot::{self, HotSpot};
 use super::python::{self, Python};
 use super::watch::Watch;
-use super::{Table, read_word};
+use super::{Table, read_word, redirect};
 use crate::Focus;
 use crate::host::tracee::Tracee;
 use crate::linux::visits::{Trap, Visit};
@@ -160,9 +160,8 @@ impl Stubs {
             tracee.write(COUNTERS, &values.collect::<Vec<_>>()).ok()?;
         }
         for (address, entries) in tables {
-            let bytes = entries.map(u64::to_le_bytes).concat();
-            let written = tracee.write(address, &bytes).or_else(|_| tracee.patch(address, &bytes));
-            log::debug!("stepper: dispatch table redirected address={address:#x} result={written:?}");
+            let is_written = redirect(tracee, (address, entries)).is_some();
+            log::debug!("stepper: dispatch table redirected address={address:#x} written={is_written}");
         }
         Some(counters)
     }

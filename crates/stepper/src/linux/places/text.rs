@@ -1,8 +1,8 @@
 //! Sets and removes the breakpoints in compiled code.
 //!
-//! Holds and [`coverage`](super::coverage) want the same instructions, and neither may notice the other. So
-//! an instruction's first byte says who is waiting there. Nothing else has to, whoever shares or copies the
-//! memory.
+//! Holds and [`coverage`](super::coverage) can both set a breakpoint on the same instruction, and must not
+//! affect each other. The instruction's first byte encodes which of the two are set. That state is in the
+//! program's memory, so it stays correct across `fork`, `vfork` and snapshots.
 //!
 //! **Invariant.** A byte that the program has changed is left alone.
 

@@ -1,7 +1,10 @@
 //! Chooses whether a thread is delayed at a place, and for how long.
 //!
-//! A delay is useful only if a rival runs during it, and it spends a budget. So the budget goes first to rare
-//! places and to a host that is busy with requests, and a delay lasts until a rival is likely to have worked.
+//! **The policy.** A hold is useful only if a rival runs during it, and it spends a budget. So it lasts just
+//! until a rival is likely to have worked, and the budget goes first to rare places and to a host that is
+//! busy with requests. Each [`Aim`] names the work for which a hold waits.
+//!
+//! **Invariant.** The order of the random choices is part of every run.
 
 use std::ops::Range;
 
@@ -22,46 +25,79 @@ pub(super) struct Situation<'a> {
     pub(super) is_any_held: bool,
 }
 
+/// The work that should happen during a hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Aim {
+    /// That of a rival which can already run.
+    ReadyRival,
+    /// That of a rival whose timer is within reach.
+    Timer,
+    /// That for a reply or for the next request of a busy host.
+    RoundTrip,
+    /// That for any message which may arrive soon.
+    Message,
+    /// Anything that happens within the rest of the budget, such as a timeout of another host.
+    Stall,
+}
+
 impl Situation<'_> {
     pub(super) fn choose_delay(self, random: &Random) -> Option<u64> {
+        let duration_ns = match self.choose_aim(random)? {
+            Aim::ReadyRival => random.spread(BRIEF_NS),
+            Aim::Timer => self.until_rival_ns + BRIEF_NS.end,
+            Aim::RoundTrip => random.spread(ROUND_TRIP_NS),
+            Aim::Message => random.spread(LONG_NS),
+            Aim::Stall => random.spread(LONG_NS.end..self.left_ns),
+        };
+        Some(duration_ns.min(self.left_ns)).filter(|&it| it >= BRIEF_NS.start)
+    }
+
+    fn choose_aim(self, random: &Random) -> Option<Aim> {
         let Self { visit, left_ns, until_rival_ns, is_busy, is_any_held } = self;
         let is_preferred = visit.is_own && !is_any_held;
-        let duration_ns =
-            if is_busy && is_preferred && until_rival_ns > BRIEF_NS.end && left_ns > REPLY_NS.end {
-                // Without a rival to lose, a delay can only help.
-                random.spread(REPLY_NS)
-            } else if !random.one_in(if is_preferred || visit.is_rare() { 2 } else { 6 }) {
-                // The first place on a path must not always be the one, and a rival should finish its work.
-                return None;
-            } else if self.deserves_long_delay(random) {
-                self.long_delay_ns(random)
-            } else {
-                (until_rival_ns == 0).then(|| random.spread(BRIEF_NS))?
-            };
-        Some(duration_ns.min(left_ns)).filter(|&it| it >= BRIEF_NS.start)
-    }
-
-    /// The last of the budget is left to brief delays, of which it buys many.
-    fn deserves_long_delay(self, random: &Random) -> bool {
-        let odds = if self.is_busy { 2 } else { 4 + 2 * self.visit.familiarity };
-        self.visit.is_rare() || self.left_ns > LONG_NS.end && random.one_in(odds)
-    }
-
-    /// Until a rival's timer, or a message, or now and then a timeout on another host.
-    fn long_delay_ns(self, random: &Random) -> u64 {
-        if (LONG_NS.start..self.left_ns.min(WAIT_NS_MAX)).contains(&self.until_rival_ns) {
-            return self.until_rival_ns + BRIEF_NS.end;
+        // Without a rival to lose, a hold can only help.
+        if is_busy && is_preferred && until_rival_ns > BRIEF_NS.end && left_ns > ROUND_TRIP_NS.end {
+            return Some(Aim::RoundTrip);
         }
-        let stalls = self.left_ns > LONG_NS.end && random.one_in(if self.visit.is_rare() { 4 } else { 16 });
-        random.spread(if stalls { LONG_NS.end..self.left_ns } else { LONG_NS })
+        if !random.one_in(if visit.is_rare() || is_preferred { PREFERRED_ODDS } else { OTHER_ODDS }) {
+            return None;
+        }
+        let has_budget = left_ns > LONG_NS.end;
+        let long_odds =
+            if is_busy { BUSY_LONG_ODDS } else { IDLE_LONG_ODDS + ODDS_PER_FAMILIARITY * visit.familiarity };
+        let is_long = visit.is_rare() || has_budget && random.one_in(long_odds);
+        if !is_long {
+            (until_rival_ns == 0).then_some(Aim::ReadyRival)
+        } else if (LONG_NS.start..left_ns.min(WAIT_NS_MAX)).contains(&until_rival_ns) {
+            Some(Aim::Timer)
+        } else if has_budget && random.one_in(if visit.is_rare() { RARE_STALL_ODDS } else { STALL_ODDS }) {
+            Some(Aim::Stall)
+        } else {
+            Some(Aim::Message)
+        }
     }
 }
 
-/// Enough for a reply, or for the next request of a busy host.
-const REPLY_NS: Range<u64> = 1_500_000..6_000_000;
+const ROUND_TRIP_NS: Range<u64> = 1_500_000..6_000_000;
+
+// Odds of `n` mean one time in `n`.
+
+/// Of a hold in the program's own code. The first place on a path must not always be the one.
+const PREFERRED_ODDS: u64 = 2;
+/// Of a hold in a library, or during another hold, whose rival should mostly finish its work.
+const OTHER_ODDS: u64 = 6;
+/// That a hold at a familiar place waits for more than a ready rival. At a rare place, it always does.
+const BUSY_LONG_ODDS: u64 = 2;
+const IDLE_LONG_ODDS: u64 = 4;
+const ODDS_PER_FAMILIARITY: u64 = 2;
+/// That a long hold without a timer to wait for is an [`Aim::Stall`].
+const RARE_STALL_ODDS: u64 = 4;
+const STALL_ODDS: u64 = 16;
 
 #[cfg(test)]
 mod tests {
+    use ovid_sorted::SortedSet;
+
     use super::*;
 
     const MS: u64 = 1_000_000;
@@ -74,30 +110,30 @@ mod tests {
         Situation { visit, left_ns, until_rival_ns, is_busy: false, is_any_held: false }
     }
 
-    fn delays(situation: Situation<'_>) -> Vec<u64> {
-        (0..1000).filter_map(|seed| situation.choose_delay(&Random::new(seed))).collect()
+    fn aims(situation: Situation<'_>) -> Vec<Option<Aim>> {
+        let aims: SortedSet<_> = (0..1000).map(|seed| situation.choose_aim(&Random::new(seed))).collect();
+        aims.into_iter().collect()
     }
 
     #[test]
-    fn a_busy_host_without_a_ready_rival_always_waits_for_a_message() {
+    fn a_busy_host_without_a_ready_rival_always_waits_for_a_round_trip() {
         let visit = own(9);
         let busy = Situation { is_busy: true, ..idle(&visit, 50 * MS, u64::MAX) };
-        assert_eq!(delays(busy).iter().filter(|&&it| it >= REPLY_NS.start).count(), 1000);
-        assert!(delays(Situation { until_rival_ns: 0, ..busy }).len() < 600);
-        assert!(delays(Situation { is_any_held: true, ..busy }).len() < 300);
+        assert_eq!(aims(busy), [Some(Aim::RoundTrip)]);
+        assert!(!aims(Situation { until_rival_ns: 0, ..busy }).contains(&Some(Aim::RoundTrip)));
+        assert!(!aims(Situation { is_any_held: true, ..busy }).contains(&Some(Aim::RoundTrip)));
     }
 
     #[test]
-    fn a_familiar_place_of_an_idle_host_mostly_waits_only_for_a_ready_rival() {
-        let brief = delays(idle(&own(9), 50 * MS, 0)).into_iter().filter(|&it| it <= BRIEF_NS.end);
-        assert!(brief.count() > 300);
-        assert!(delays(idle(&own(9), 50 * MS, u64::MAX)).len() < 50);
+    fn a_familiar_place_with_little_budget_waits_only_for_a_ready_rival() {
+        assert_eq!(aims(idle(&own(9), MS, 0)), [None, Some(Aim::ReadyRival)]);
+        assert_eq!(aims(idle(&own(9), MS, 1)), [None]);
     }
 
     #[test]
     fn a_rare_place_waits_for_a_timer_if_the_budget_reaches_it() {
-        let found = delays(idle(&own(0), 50 * MS, 10 * MS));
-        assert!(found.len() > 400 && found.iter().all(|&it| it == 10 * MS + BRIEF_NS.end));
+        assert_eq!(aims(idle(&own(0), 50 * MS, 10 * MS)), [None, Some(Aim::Timer)]);
+        assert_eq!(aims(idle(&own(0), 5 * MS, 10 * MS)), [None, Some(Aim::Message), Some(Aim::Stall)]);
     }
 
     #[test]

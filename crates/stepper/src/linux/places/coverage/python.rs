@@ -15,6 +15,7 @@ use super::stubs::{self, MEMORY, MOV, Position, Stubs};
 use crate::coverage::{LineId, Run};
 use crate::host::tracee::Tracee;
 use crate::linux::places::python::{CO_OPTIMIZED, Code, Python};
+use crate::linux::places::redirect;
 
 #[derive(Clone)]
 pub(super) struct PythonLines {
@@ -41,7 +42,7 @@ impl PythonLines {
     pub(super) fn install(tracee: Tracee, python: Rc<Python>) -> Option<Self> {
         tracee.write_words(MEMORY.start, &[python.table.0]).ok()?;
         tracee.write(TRAPS, &[[0xcc, 0x90]; 256].concat()).ok()?;
-        stubs::redirect(tracee, (python.table.0, std::array::from_fn(|opcode| TRAPS + 2 * opcode as u64)))?;
+        redirect(tracee, (python.table.0, std::array::from_fn(|opcode| TRAPS + 2 * opcode as u64)))?;
         let stage = Stage::Calibrating { candidates: Position::all().collect(), opcodes: SortedSet::new() };
         Some(Self { python, stage, marked: SortedMap::new(), modules_left: MODULES_MAX })
     }
@@ -87,7 +88,7 @@ impl PythonLines {
     }
 
     fn abandon(&mut self, tracee: Tracee) {
-        stubs::redirect(tracee, self.python.table);
+        redirect(tracee, self.python.table);
         self.stage = Stage::Abandoned;
         Run::current().inspect(|run| run.omit(UNKNOWN));
     }

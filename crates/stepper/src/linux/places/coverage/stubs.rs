@@ -10,7 +10,7 @@ use libc::user_regs_struct;
 use ovid_sorted::SortedSet;
 
 use crate::host::tracee::Tracee;
-use crate::linux::places::{STUB_MEMORY, Table, read_word};
+use crate::linux::places::{STUB_MEMORY, Table, read_word, redirect};
 
 /// Where an interpreter keeps the address of its bytecode.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,11 +100,6 @@ impl Stubs {
         registers.rip = *handler;
         Some(())
     }
-}
-
-pub(super) fn redirect(tracee: Tracee, (address, entries): Table) -> Option<()> {
-    let bytes = entries.map(u64::to_le_bytes).concat();
-    tracee.write(address, &bytes).or_else(|_| tracee.patch(address, &bytes)).ok()
 }
 
 /// Sets or clears the marks of some bytecodes.

@@ -1,5 +1,6 @@
 """`ovid test` tells a flaky test from one that always fails, and from one that fails only in virtual time."""
 
+import re
 import socket
 import unittest
 
@@ -176,13 +177,16 @@ class Verdicts(WithSuite):
 
     def test_a_report_names_only_the_holds_of_the_failed_test(self):
         self.suite(THREADED, "class U(unittest.TestCase):\n    test_calm = T.test_calm\n")
-        holds = ""
-        # Not every seed has a hold in that test.
-        for seed in range(1, 5):
+        held_in = []
+        # About every second seed has a hold there, and which ones do depends on the folder's path.
+        for seed in range(1, 41):
             self.search("--seed", seed, "--", *UNITTEST, status=1, seeds=1)
-            holds += self.text.partition("holds during the failed test")[2]
-        self.assertRegex(holds, r"was held .* test_t\.py:\d+ in racy")
-        self.assertNotIn(" in calm", holds)
+            holds = self.text.partition("holds during the failed test")[2]
+            held_in += re.findall(r" ms at [a-z -]*test_t\.py:\d+ in (\w+)", holds)
+            if seed >= 4 and "racy" in held_in:
+                break
+        self.assertIn("racy", held_in)
+        self.assertNotIn("calm", held_in)
 
     def test_a_hang_shows_every_stack(self):
         self.suite(HANGING)

@@ -8,6 +8,7 @@ mod layout;
 mod limits;
 mod node_files;
 mod secrets;
+mod sharing;
 pub(crate) mod temporary;
 
 use std::fs;
@@ -41,6 +42,10 @@ pub struct Blueprint {
     pub compose: Option<Project>,
     pub containers: Containers,
     pub test_hosts: TestHosts,
+    /// Whether the published ports must answer after the faults as they did before.
+    pub probes_ports: bool,
+    /// Whether a container that starts again has its former addresses, if those are free.
+    pub keeps_addresses: bool,
     /// How long the servers may take to get ready, and to serve requests again after the faults.
     pub progress_timeout: Duration,
     pub longest_fault: Duration,

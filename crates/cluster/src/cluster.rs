@@ -3,7 +3,8 @@
 //!
 //! Whatever takes virtual time is one of the [`tasks`]. They [`boot`] the servers and their [`services`], and
 //! carry out the [`injection`] of faults with their [`effects`]. A test's own requests come through the
-//! [`mailbox`], from [`control`] or [`docker`]. All of these end in the same [`controls`].
+//! [`mailbox`], from [`control`] or [`docker`]. All of these end in the same [`controls`]. A Compose project
+//! also has a [`startup`] at varying paces, and the [`probing`] of its ports.
 
 mod boot;
 mod commands;
@@ -18,8 +19,10 @@ mod injection;
 mod limits;
 mod machines;
 mod mailbox;
+mod probing;
 mod services;
 mod start;
+mod startup;
 mod tasks;
 mod watching;
 mod withholding;
@@ -50,7 +53,10 @@ use self::docker::daemon::Daemon;
 pub use self::events::News;
 use self::exec::Execution;
 pub use self::machines::Hosts;
+use self::probing::Probe;
 use self::services::Status;
+pub use self::startup::Pace;
+use self::startup::Startup;
 pub use self::tasks::{Context, Executor};
 pub use self::withholding::Withheld;
 use crate::blueprint::{Blueprint, Kind};
@@ -95,6 +101,8 @@ pub struct Cluster<'a> {
     quorum: Option<injection::quorum::Awaiting>,
     recovery: Recovery,
     docker: Daemon,
+    startup: Startup,
+    probes: Vec<Probe>,
 }
 
 /// Lets a person look at an engine that has stopped. Returns whether the run continues.
@@ -230,6 +238,8 @@ impl<'a> Cluster<'a> {
             quorum: None,
             recovery: Recovery::default(),
             docker: Daemon::new(blueprint),
+            startup: Startup::default(),
+            probes: Vec::new(),
         };
         cluster.record("origin", &json!({"unix_ns": blueprint.layout.epoch_ns}));
         cluster.record("names", &json!({"names": names}));

@@ -27,7 +27,7 @@ pub use self::blueprint::{
     Limits, MACHINE_SOCKETS, NodeFiles, Omissions, Room, Server, ServerFolder, TestHosts, main_command,
 };
 pub use self::cluster::{
-    CAPTURE, Cluster, Context, Executor, FOREVER, Finished, Hosts, News, POLL_INTERVAL, Withheld,
+    CAPTURE, Cluster, Context, Executor, FOREVER, Finished, Hosts, News, POLL_INTERVAL, Pace, Withheld,
 };
 pub use self::fault::{Fault, log_uniform, micros};
 pub use self::machine::{Machine, TEMPLATES};

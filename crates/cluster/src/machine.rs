@@ -183,11 +183,9 @@ impl Machine {
     /// The host's own files. The nominal paths below name them.
     pub(crate) fn files(&self, engine: &mut Engine) -> io::Result<Files> {
         let files = engine.files(&self.disk, self.host.temporary.as_deref())?;
-        match &self.host.root {
-            Some(root) => files.mount_root(root)?,
-            None => files.mount(&self.host.mounts)?,
-        }
-        Ok(files)
+        let Some(root) = &self.host.root else { return files.mount(&self.host.mounts).map(|()| files) };
+        let files = files.of_tree(root.tree);
+        files.mount_root(root).map(|()| files)
     }
 
     /// The nominal paths of the folders in which a server can keep data. The first is shown in the results.
@@ -211,6 +209,11 @@ impl Machine {
         let mut own = self.trees.iter().map(|it| (&it.real, &*it.shown)).chain(fixed);
         let shown = own.find_map(|(folder, shown)| Some(shown.join(real.strip_prefix(folder).ok()?)));
         shown.unwrap_or_else(|| real.to_owned())
+    }
+
+    /// The reverse of [`Self::shown`], for an absolute path.
+    pub(crate) fn nominal(&self, shown: &Path) -> PathBuf {
+        self.real(shown).components().collect()
     }
 
     /// The records that have reached the file for them although the stepper takes all plain writes, for

@@ -36,6 +36,10 @@ pub struct Observations {
     pub crashes: SortedMap<String, Crashes>,
     /// Whether a program has sent Antithesis's `setup_complete`.
     pub is_set_up: bool,
+    /// Whether the system has failed to start, but has started in another order.
+    pub depends_on_order: bool,
+    /// What the run could not check.
+    pub notes: Vec<String>,
     pub sanitizers: Reports,
     /// In a run that logs its system calls, a paragraph with the last failed ones of the program that failed.
     pub failed_calls: Option<String>,

@@ -3,6 +3,7 @@
 mod commands;
 mod deadlocks;
 pub(crate) mod debugging;
+mod dialling;
 mod gdb;
 mod holds;
 mod incidents;
@@ -21,9 +22,10 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_stepper::{DiskUse, Error, Files, Notice, Program, Resource, Step, Stepper, Stream};
+use ovid_stepper::{Discard, DiskUse, Error, Files, Notice, Program, Resource, Step, Stepper, Stream};
 
 use self::debugging::Debuggers;
+pub use self::dialling::Exchange;
 use self::holds::Holds;
 use self::incidents::Incidents;
 pub use self::look::{Look, NamedHost, Sight};
@@ -53,8 +55,8 @@ pub struct Engine {
     running: SortedMap<u32, Process>,
     /// Hosts with the same place share their files.
     files: SortedMap<Place, Files>,
-    /// That of each host's latest program.
-    places: SortedMap<u32, Place>,
+    /// That of each host's latest program, with its [tree](crate::Root::tree).
+    places: SortedMap<u32, (Place, u32)>,
     /// How often each host has started a program.
     starts: SortedMap<u32, u64>,
     /// The stepper's digest of each program that has been started.
@@ -210,9 +212,10 @@ impl Engine {
             _ => Error::Files(error.to_string()),
         })?;
         // A start that fails may have changed the files, so `wipe` must find them.
-        self.places
-            .insert(host, Place { folder: program.folder.clone(), temporary: temporary.map(Into::into) });
-        let mut stepper = Stepper::start(&program, files, interface)?;
+        let place = Place { folder: program.folder.clone(), temporary: temporary.map(Into::into) };
+        let tree = program.host.as_ref().and_then(|host| host.root.as_ref()).map_or(0, |root| root.tree);
+        self.places.insert(host, (place, tree));
+        let mut stepper = Stepper::start(&program, files.of_tree(tree), interface)?;
         stepper.set_preemption(self.holds.preemption_of(host));
         self.debuggers.equip(host, &program, &mut stepper);
         let process = Process {
@@ -278,12 +281,9 @@ impl Engine {
         Ok(files)
     }
 
-    /// Kills all processes of a host, and discards all changes to its files.
+    /// Kills all processes of a host, and discards all changes to its files that no other container has.
     pub fn wipe(&mut self, host: u32) {
-        self.kill(host);
-        if let Some(place) = self.places.remove(&host) {
-            self.files.remove(&place);
-        }
+        self.discard(host, Discard::Everything);
     }
 
     /// Asks a host's program to shut down, with SIGTERM.
@@ -380,8 +380,9 @@ impl Engine {
         Interface::of_master(&self.network, host)
     }
 
-    pub(crate) fn files_of(&self, host: u32) -> Option<&Files> {
-        self.files.get(self.places.get(&host)?)
+    pub(crate) fn files_of(&self, host: u32) -> Option<Files> {
+        let (place, tree) = self.places.get(&host)?;
+        Some(self.files.get(place)?.of_tree(*tree))
     }
 
     fn next_step(&self) -> Option<(Time, u32)> {
@@ -506,15 +507,16 @@ impl Engine {
         process.stepper.kill();
         self.debuggers.release(host);
         self.network().set_running(host, false);
-        if self.files_of(host).is_some_and(Files::take_hangups) {
+        if self.files_of(host).is_some_and(|files| files.take_hangups()) {
             self.wake_neighbours(host, self.now);
         }
     }
 
     /// Schedules the other programs that have the same files.
     fn wake_neighbours(&mut self, host: u32, at: Time) {
-        for (other, process) in &mut self.running {
-            if *other != host && self.places.get(other) == self.places.get(&host) {
+        let place = |host: u32| self.places.get(&host).map(|(place, _)| place);
+        for (&other, process) in &mut self.running {
+            if other != host && place(other) == place(host) {
                 process.due = Some(process.due.map_or(at, |due| due.min(at)));
             }
         }

@@ -28,18 +28,19 @@ pub mod remote;
 mod shape;
 
 pub use ovid_stepper::{
-    BOOT_NS, Command, Coverage, CoveredLine, DiskUse, EPOCH_NS, Error, FileAttributes, Files, FixedHasher,
-    Focus, Hold, Host, Image, Incident, IncidentKind, Mount, MountSource, Notice, PowerLoss, Preemption,
-    Program, Resource, Root, RootMount, SourceLine, Strategy, Stream, pin_thread, without_session,
+    BOOT_NS, Command, Coverage, CoveredLine, Discard, DiskUse, EPOCH_NS, Error, FileAttributes, Files,
+    FixedHasher, Focus, Hold, Host, Image, Incident, IncidentKind, Mount, MountSource, Notice, PowerLoss,
+    Preemption, Program, Resource, Root, RootMount, Share, SourceLine, Strategy, Stream, pin_thread,
+    without_session,
 };
 
 pub use self::call_log::{CallLog, Comparison};
 pub use self::console::Console;
 pub use self::debugger::{Attach, DEBUG_PORT, Debugger};
 pub use self::engine::debugging::Debugging;
-pub use self::engine::{Engine, Event, Look, NamedHost, Settings, Sight, Snapshot};
+pub use self::engine::{Engine, Event, Exchange, Look, NamedHost, Settings, Sight, Snapshot};
 pub use self::journal::{Journal, RewindError};
 pub use self::moment::Moment;
-pub use self::network::{Attachment, NAME_SERVER, Network};
+pub use self::network::{Attachment, Miss, NAME_SERVER, Network};
 pub use self::numbers::{hash, whole_microseconds};
 pub use self::record::Record;

@@ -3,7 +3,7 @@
 //! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and
 //! [`timeouts`] has its timers. [`udp`] carries datagrams, and [`dns`] answers those that ask for a name.
 //! [`subnets`] keeps the hosts of different networks apart, and [`neighbours`] handles vacant addresses.
-//! [`parking`] delays packets until further notice.
+//! [`parking`] delays packets until further notice, and [`misses`] lists the attempts that have failed.
 //!
 //! An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the call that
 //! sends it. Any other waits for the end of the step, and then takes its link.
@@ -14,6 +14,7 @@
 
 mod dns;
 mod interface;
+mod misses;
 mod neighbours;
 mod packets;
 mod parking;
@@ -39,6 +40,7 @@ use serde_json::json;
 pub use self::dns::NAME_SERVER;
 use self::dns::Zone;
 pub(crate) use self::interface::Interface;
+pub use self::misses::Miss;
 use self::packets::Datagram;
 use self::socket::{Owner, Socket};
 pub use self::subnets::Attachment;
@@ -56,6 +58,7 @@ pub struct Network {
     /// Without it, there is no name server.
     zone: Option<Zone>,
     unpowered: SortedSet<u32>,
+    detours: SortedMap<Ipv4Addr, u32>,
     links: SortedMap<(u32, u32), Link>,
     /// The parked links, with their datagrams.
     parked: SortedMap<(u32, u32), Vec<Datagram>>,
@@ -107,6 +110,7 @@ struct Host {
     wakes: Vec<(SocketId, i16)>,
     last_dialled: Option<SocketAddr>,
     has_reached_peer: bool,
+    misses: Vec<Miss>,
 }
 
 #[derive(Clone)]
@@ -144,6 +148,7 @@ impl Network {
             hosts: SortedMap::new(),
             zone: None,
             unpowered: SortedSet::new(),
+            detours: SortedMap::new(),
             links: SortedMap::new(),
             parked: SortedMap::new(),
             sockets: BTreeMap::new(),
@@ -178,6 +183,7 @@ impl Network {
             wakes: Vec::new(),
             last_dialled: None,
             has_reached_peer: false,
+            misses: Vec::new(),
         });
     }
 
@@ -289,17 +295,21 @@ impl Network {
 
     /// Whether a host listens on a port that other hosts could reach by its address.
     pub fn has_open_ports(&self, host: u32) -> bool {
-        let address = self.hosts.get(&host).and_then(|it| it.address);
-        self.listening.iter().map(|(_, id)| &self.sockets[id]).any(|socket| {
-            let is_chosen = socket.state == State::Listen || socket.is_port_chosen;
-            socket.host == host
-                && is_chosen
-                && !(socket.local.port() == AGENT_PORT
-                    && self.hosts[&host].private_ports.contains(&AGENT_PORT))
-                && address.is_none_or(|own| {
-                    socket.covers(own.into()) || self.hosts[&host].has_address(socket.local.ip())
-                })
-        })
+        self.open_ports().any(|(other, _)| other == host)
+    }
+
+    /// All such ports, each after its host.
+    pub fn open_ports(&self) -> impl Iterator<Item = (u32, u16)> {
+        let is_open = |socket: &&Socket| {
+            let host = &self.hosts[&socket.host];
+            (socket.state == State::Listen || socket.is_port_chosen)
+                && !(socket.local.port() == AGENT_PORT && host.private_ports.contains(&AGENT_PORT))
+                && host
+                    .address
+                    .is_none_or(|own| socket.covers(own.into()) || host.has_address(socket.local.ip()))
+        };
+        let open = self.listening.iter().map(|(_, id)| &self.sockets[id]).filter(is_open);
+        open.map(|socket| (socket.host, socket.local.port()))
     }
 
     /// The sender, the receiver and the delivered bytes of each link that has delivered any.

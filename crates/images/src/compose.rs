@@ -14,6 +14,7 @@ mod networks;
 mod relocation;
 mod service;
 
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use serde::Deserialize;
 use self::fields::Fields;
 use self::mounts::Storage;
 use self::networks::Networks;
-pub use self::networks::{default_pools, parse_subnet};
+pub use self::networks::{default_pools, parse_subnet, subnet_of};
 use crate::container::Container;
 use crate::image::Images;
 
@@ -43,6 +44,13 @@ pub struct Project {
     pub inactive: Vec<String>,
     /// The addresses that each network hands out, by its name.
     pub pools: Vec<(String, Range<u32>)>,
+    /// Otherwise each container has its own copy of each volume and bind.
+    pub shares_files: bool,
+    /// The output of `docker compose config`, with all paths relative.
+    pub config: serde_json::Value,
+    /// The files from which Compose has taken variables.
+    pub env_files: Vec<PathBuf>,
+    profiles: Vec<String>,
 }
 
 /// One replica of a service.
@@ -54,7 +62,10 @@ pub struct Service {
     pub replicas: u32,
     pub container_name: String,
     pub container: Arc<Container>,
+    /// With its addresses at the first start.
     pub networks: Vec<Attachment>,
+    /// Those of them that the file chooses.
+    pub fixed_addresses: Vec<Ipv4Addr>,
     /// Its published TCP ports, each as the tests' port and its own.
     pub ports: Vec<(u16, u16)>,
     /// Whether the service or its image names any port.
@@ -86,6 +97,8 @@ pub struct Settings<'a> {
     /// A saved configuration that is read in place of the files.
     pub prepared: Option<&'a Path>,
     pub profiles: Option<Vec<&'a str>>,
+    /// Without any, Compose reads `.env`.
+    pub env_files: Vec<PathBuf>,
     /// The keys without which the user wants to run.
     pub ignored: Vec<&'a str>,
     /// The services that are left out.
@@ -105,6 +118,7 @@ struct Reader<'a> {
 impl Project {
     pub fn read(settings: &Settings<'_>) -> anyhow::Result<Self> {
         let (mut document, folder) = config::read(settings)?;
+        let (config, mut failures) = (document.clone(), Vec::new());
         let mut top = Fields::new(&mut document);
         let name = top.take::<String>("name")?.context(config::NOT_RESOLVED)?;
         let mut reader = Reader {
@@ -123,24 +137,47 @@ impl Project {
                 inactive.push(name);
                 continue;
             }
-            services
-                .extend(reader.service(&name, &mut fields).with_context(|| format!("the service {name}"))?);
+            match reader.service(&name, &mut fields) {
+                Ok(replicas) => services.extend(replicas),
+                Err(error) => {
+                    fields.clear();
+                    failures.push((name, error));
+                }
+            }
             let most = settings.containers_max;
             ensure!(services.len() <= most as usize, "a project can have at most {most} containers");
         }
+        leftovers::report(&document, &settings.ignored, failures)?;
         ensure!(!services.is_empty(), "the project has no active service; `profiles` may add some");
-        reader.networks.finish(&mut services)?;
-        leftovers::report(&document, &settings.ignored)?;
-        reader.storage.check_sharing(&services, &settings.ignored)?;
-        check_dependencies(&services)?;
+        reader.networks.publish(&mut services)?;
+        let levels = levels(&services)?;
+        let mut ordered: Vec<_> = services.iter_mut().collect();
+        ordered.sort_by_key(|service| levels[&service.name]);
+        reader.networks.attach(&mut ordered)?;
+        reader.storage.finish(&mut ordered)?;
         Ok(Self {
             name: reader.project,
             files: settings.files.clone(),
             inactive,
             pools,
+            shares_files: !settings.ignored.contains(&"shared-volumes"),
+            config,
+            env_files: if settings.env_files.is_empty() {
+                vec![folder.join(".env")]
+            } else {
+                settings.env_files.clone()
+            },
+            profiles: settings.profiles.iter().flatten().map(ToString::to_string).collect(),
             folder,
             services: services.into_iter().map(Arc::new).collect(),
         })
+    }
+
+    /// Whether a profile is active. A saved configuration has only the services of those that were.
+    pub fn has_profile(&self, name: &str) -> bool {
+        let lists =
+            self.services.iter().filter_map(|it| self.config["services"][&it.name]["profiles"].as_array());
+        self.profiles.iter().any(|it| it == name || it == "*") || lists.flatten().any(|it| it == name)
     }
 
     /// Whether another service waits for this one to end.
@@ -169,7 +206,8 @@ pub fn default_files(folder: &Path) -> Vec<String> {
     ["", ".override"].into_iter().map_while(first).collect()
 }
 
-fn check_dependencies(services: &[Service]) -> anyhow::Result<()> {
+/// Checks the dependencies, and returns for each service how many must start one after the other before it.
+fn levels(services: &[Service]) -> anyhow::Result<SortedMap<String, usize>> {
     let mut waiting: SortedMap<_, _> = services.iter().map(|it| (&it.name, it)).collect();
     for (name, service) in &waiting {
         for Dependency { service: other, condition, is_required } in &service.dependencies {
@@ -179,12 +217,14 @@ fn check_dependencies(services: &[Service]) -> anyhow::Result<()> {
             }
         }
     }
-    while !waiting.is_empty() {
+    let mut levels = SortedMap::new();
+    for level in 0..services.len() {
         let before: SortedSet<_> = waiting.keys().copied().collect();
+        levels.extend(before.iter().map(|&name| (name.clone(), level)));
         waiting.retain(|_, service| service.dependencies.iter().any(|it| before.contains(&it.service)));
-        ensure!(waiting.len() < before.len(), "`depends_on` forms a cycle among {}", listed(before));
+        ensure!(waiting.len() < before.len().max(1), "`depends_on` forms a cycle among {}", listed(before));
     }
-    Ok(())
+    Ok(levels)
 }
 
 fn note(text: &str) {

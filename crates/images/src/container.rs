@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use ovid_agent::sorted::SortedMap;
-use ovid_engine::{Command as Exec, Root};
+use ovid_engine::{Command as Exec, MountSource, Root, RootMount};
 
 use crate::image::{HealthDefaults, Image};
 
@@ -16,6 +16,8 @@ pub struct Container {
     pub image: Arc<Image>,
     /// The entrypoint, followed by the command.
     pub arguments: Vec<String>,
+    /// How many of them are the entrypoint.
+    pub entrypoint_length: usize,
     pub env: SortedMap<String, String>,
     pub hostname: String,
     /// Further entries of /etc/hosts, each a name and an address.
@@ -71,6 +73,7 @@ impl Container {
         let variables = defaults.env().iter().flatten().filter_map(|it| it.split_once('='));
         let mut container = Self {
             arguments: Vec::new(),
+            entrypoint_length: 0,
             env: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             hostname: hostname.to_owned(),
             extra_hosts: Vec::new(),
@@ -95,7 +98,31 @@ impl Container {
         let inherited = defaults.cmd().clone().filter(|_| entrypoint.as_ref().is_none_or(Vec::is_empty));
         let command = command.filter(|words| !words.is_empty()).or(inherited);
         let entrypoint = entrypoint.or_else(|| defaults.entrypoint().clone()).filter(|words| words != &[""]);
+        self.entrypoint_length = entrypoint.as_ref().map_or(0, Vec::len);
         self.arguments = entrypoint.into_iter().chain(command).flatten().collect();
+    }
+
+    /// Like [`Self::set_command`], with the present words in place of the image's.
+    pub fn override_command(&mut self, entrypoint: Option<Vec<String>>, command: &[String]) {
+        if let Some(entrypoint) = entrypoint {
+            self.entrypoint_length = entrypoint.len();
+            self.arguments = entrypoint;
+        }
+        if !command.is_empty() {
+            self.arguments.splice(self.entrypoint_length.., command.iter().cloned());
+        }
+    }
+
+    /// The anonymous volumes that its image asks for.
+    pub fn image_volumes(&self) -> impl Iterator<Item = RootMount> {
+        let mut paths = self.image.defaults.standard.volumes().clone().unwrap_or_default();
+        // The library keeps them in a hash table.
+        paths.sort();
+        paths.into_iter().map(|path| RootMount::new(Path::new("/").join(&path), MountSource::Volume(path)))
+    }
+
+    pub fn has_mount_at(&self, path: &Path) -> bool {
+        self.root.mounts.iter().any(|it| it.path == path) || self.binds.iter().any(|it| it.target == path)
     }
 
     pub fn has_shell(&self) -> bool {

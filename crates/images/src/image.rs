@@ -1,5 +1,6 @@
 //! Container images. An [`archive`] has their files as its [`contents`], and its [`catalog`] says which
-//! belong to which name. [`unpacking`] merges their [`layers`] once into the [`cache`].
+//! belong to which name. [`unpacking`] puts each [`layer`] into the [`cache`] once, and merges the [`layers`]
+//! of each image there. [`pruning`] removes them.
 //!
 //! **Invariant.** Whatever is used of an image has the digest that its configuration states, and the digest
 //! of that configuration is the image's id.
@@ -8,7 +9,9 @@ mod archive;
 pub mod cache;
 mod catalog;
 mod contents;
+mod layer;
 mod layers;
+mod pruning;
 mod stream;
 mod unpacking;
 
@@ -28,6 +31,8 @@ pub use self::catalog::Defaults;
 use self::catalog::{Entry, Reference};
 pub(crate) use self::catalog::{HealthDefaults, architecture};
 use self::layers::Tree;
+pub use self::pruning::prune;
+use self::unpacking::Unpacked;
 use crate::tools;
 
 /// The images that a system can use.
@@ -51,6 +56,8 @@ pub struct Image {
     pub root: ovid_engine::Image,
     folder: PathBuf,
     tree: Arc<Tree>,
+    /// Keeps it in the cache.
+    _claim: File,
 }
 
 /// What a report records of an image.
@@ -117,10 +124,18 @@ impl Images {
             );
         }
         let mut known: Vec<_> = entries(&state.archives).filter_map(|(_, it)| it.names.first()).collect();
+        known.retain(|name| !name.starts_with("sha256:"));
         known.sort();
         known.dedup();
         let known = if known.is_empty() { "no named image".to_owned() } else { listed(known) };
-        bail!("the image {name} is not in `images`, which has {known}. Add it with `docker save`")
+        let advice = match Reference::parse(name) {
+            Reference { tagged, digest: Some(_) } => format!(
+                "Docker may save an image without its name if that has a digest, so run `docker tag {name} \
+                 {tagged}`, and add {tagged} with `docker save`"
+            ),
+            _ => "Add it with `docker save`".to_owned(),
+        };
+        bail!("the image {name} is not in `images`, which has {known}. {advice}")
     }
 
     /// Those that have been asked for, by name.
@@ -171,6 +186,13 @@ impl Image {
         Some(self.tree.get(&self.tree.resolve(path).ok()?)?.mode)
     }
 
+    /// The folder at a path, if the image has one.
+    pub(crate) fn part(&self, path: &Path) -> Option<ovid_engine::Image> {
+        let path = self.tree.resolve(path).ok()?;
+        self.tree.get(&path).filter(|node| node.kind == layers::Kind::Folder)?;
+        self.root.part(&path).ok()
+    }
+
     /// The text of a small file.
     pub fn read(&self, path: &Path) -> Option<String> {
         let file = File::open(self.folder.join(self.tree.resolve(path).ok()?)).ok()?;
@@ -178,11 +200,14 @@ impl Image {
     }
 
     fn unpack(name: &str, archive: &Archive, entry: &Entry) -> anyhow::Result<Self> {
-        let (folder, tree) = unpacking::root(name, archive, entry)?;
+        let Unpacked { root: folder, tree, claim } = unpacking::root(name, archive, entry)?;
         let tree = Arc::new(tree);
         let table = Arc::clone(&tree);
         let root = ovid_engine::Image::of_root(&folder, move |path| {
-            table.get(path).map(|it| FileAttributes::new(it.mode, it.user, it.group, it.modified_seconds))
+            let node = table.get(path)?;
+            let mut attributes = FileAttributes::new(node.mode, node.user, node.group, node.modified_seconds);
+            attributes.other_links = node.other_links;
+            Some(attributes)
         })?;
         let layers = entry.layers.iter().map(|layer| layer.digest.clone()).collect();
         let digests = Digests { id: entry.id.clone(), layers };
@@ -195,6 +220,7 @@ impl Image {
             root,
             folder,
             tree,
+            _claim: claim,
         })
     }
 }

@@ -190,6 +190,11 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn start_slowly(&mut self, _: std::time::Duration, _: u32) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn set_disk_full(&mut self, _: bool) {
         match self.0 {}
     }

@@ -12,11 +12,13 @@ pub struct FileAttributes {
     pub group: u32,
     /// Since 1970.
     pub modified_seconds: i64,
+    /// How many further names it has in the image.
+    pub other_links: u64,
 }
 
 impl FileAttributes {
-    /// Attributes with these fields.
+    /// Attributes with these fields, of a file with one name.
     pub fn new(mode: u32, user: u32, group: u32, modified_seconds: i64) -> Self {
-        Self { mode, user, group, modified_seconds }
+        Self { mode, user, group, modified_seconds, other_links: 0 }
     }
 }

@@ -4,7 +4,7 @@
 //! of these folders starts as an [`image`] that many hosts share, and an entry gets an inode when it is first
 //! used. The [`contents`] of a file stay in a real file, so that the kernel can read, map, lock and execute
 //! them. That file is the image's until the host changes it, and is then copied into the host's [`store`].
-//! A container's only folder is its [`root`], with its [`mounts`] inside.
+//! A container's only folder is its [`root`], which [`mounts`] turns into a [`tree`].
 //!
 //! [`durability`] decides what a power loss takes. It undoes changes to metadata with the [`journal`], and
 //! changes to data with the [`page_cache`]. [`watches`] are the state of inotify. [`orphans`] frees deleted
@@ -41,6 +41,7 @@ pub(crate) mod sparse;
 mod store;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tree;
 mod watches;
 
 use std::ffi::OsStr;
@@ -56,9 +57,10 @@ use self::durability::Disk;
 pub use self::handle::Files;
 pub use self::image::Image;
 use self::inode::{Caller, Content, Inode, Kind};
+use self::mounts::Storage;
 use self::orphans::Orphans;
-use self::root::{MountSource, RootMount};
 use self::store::Store;
+use self::tree::Tree;
 use self::watches::Watches;
 use crate::EPOCH_NS;
 use crate::errno::Errno;
@@ -69,13 +71,16 @@ pub(crate) struct FileSystem {
     inodes: SortedMap<Ino, Inode>,
     next_inode: Ino,
     roots: SortedMap<Ino, Root>,
-    /// A container's mounts, by their tops.
-    mounts: SortedMap<Ino, Rc<RootMount>>,
+    /// Those of the containers, and the one for which the table is being used.
+    trees: SortedMap<u32, Tree>,
+    viewer: u32,
+    /// What they can mount, by its first inode.
+    storages: SortedMap<Ino, Storage>,
     /// The real folders of its earlier roots, from which its volumes may still have files.
     former_images: SortedSet<PathBuf>,
     store: Rc<Store>,
-    /// The files of images that programs have been given, by their real paths.
-    lent: SortedMap<PathBuf, Ino>,
+    /// The files of images that programs have been given, by their trees and their real paths.
+    lent: SortedMap<u32, SortedMap<PathBuf, Ino>>,
     /// The files that were copied for writing after a program had opened the shared original.
     superseded: Vec<Ino>,
     /// The space that the host's changes take, and its limit.
@@ -121,7 +126,9 @@ impl FileSystem {
             inodes: SortedMap::new(),
             next_inode: FIRST_INODE,
             roots: SortedMap::new(),
-            mounts: SortedMap::new(),
+            trees: SortedMap::new(),
+            viewer: 0,
+            storages: SortedMap::new(),
             store: Rc::new(Store::new(temporary)?),
             lent: SortedMap::new(),
             former_images: SortedSet::new(),
@@ -161,10 +168,7 @@ impl FileSystem {
 
     /// The real folder of this file system and of all its copies, and those of its images.
     pub(crate) fn real_folders(&self) -> (PathBuf, Vec<PathBuf>) {
-        let copies = self.mounts.values().filter_map(|mount| match &mount.source {
-            MountSource::Copy(image) => Some(image),
-            _ => None,
-        });
+        let copies = self.storages.values().filter_map(|storage| storage.origin.source.image());
         let images = self.roots.values().map(|root| &root.image).chain(copies);
         let images = images.flat_map(Image::real_folders).chain(self.former_images.iter().cloned());
         (self.store.family().to_owned(), images.collect())
@@ -189,8 +193,13 @@ impl FileSystem {
         Ok(inode)
     }
 
-    /// Finds an entry of a folder, and gives it an inode if it has so far only been in the image.
+    /// Finds what an entry of a folder leads to.
     pub(crate) fn look_up(&mut self, folder: Ino, name: &[u8]) -> Result<Option<Ino>, Errno> {
+        Ok(self.look_up_covered(folder, name)?.map(|inode| self.cross(folder, inode)))
+    }
+
+    /// Finds an entry whatever is mounted there, and gives it an inode if it has only been in the image.
+    fn look_up_covered(&mut self, folder: Ino, name: &[u8]) -> Result<Option<Ino>, Errno> {
         if name.len() > NAME_BYTES_MAX {
             return Err(Errno(libc::ENAMETOOLONG));
         }
@@ -217,7 +226,7 @@ impl FileSystem {
 
     /// The folder that has a file, or had it last. A root is its own parent.
     pub(crate) fn parent(&self, inode: Ino) -> Ino {
-        let place = self.inode(inode).place.as_ref();
+        let place = self.place_of(inode);
         place.map(|(folder, _)| *folder).filter(|folder| self.inodes.contains_key(folder)).unwrap_or(inode)
     }
 
@@ -232,7 +241,11 @@ impl FileSystem {
 
     /// The file whose contents are at a real path, which may come from a link in /proc.
     pub(crate) fn inode_of(&self, real: &Path) -> Option<Ino> {
-        let inode = self.store.inode_of(real).or_else(|| self.lent.get(real).copied())?;
+        self.inode_in(self.viewer, real)
+    }
+
+    fn inode_in(&self, tree: u32, real: &Path) -> Option<Ino> {
+        let inode = self.store.inode_of(real).or_else(|| self.lent.get(&tree)?.get(real).copied())?;
         self.inodes.contains_key(&inode).then_some(inode)
     }
 
@@ -244,11 +257,13 @@ impl FileSystem {
 
     /// The latest name of a file, without its folder.
     pub(crate) fn name_of(&self, inode: Ino) -> Option<Vec<u8>> {
-        self.inodes.get(&inode)?.place.as_ref().map(|(_, name)| name.clone())
+        self.place_of(inode).map(|(_, name)| name.clone())
     }
 
     pub(crate) fn is_deleted(&self, inode: Ino) -> bool {
-        self.inode(inode).names.is_empty() && !self.roots.contains_key(&inode)
+        self.inode(inode).names.is_empty()
+            && !self.roots.contains_key(&inode)
+            && !self.storages.contains_key(&inode)
     }
 
     /// ovid itself, which is root in a container.
@@ -268,7 +283,7 @@ impl FileSystem {
 
     fn path_from(&self, mut inode: Ino, start: fn(&Root) -> &PathBuf) -> PathBuf {
         let mut names = Vec::new();
-        while let Some((folder, name)) = self.inodes.get(&inode).and_then(|it| it.place.as_ref()) {
+        while let Some((folder, name)) = self.place_of(inode) {
             names.push(OsStr::from_bytes(name));
             assert!(names.len() <= self.inodes.len(), "the folders form a cycle");
             inode = *folder;
@@ -280,9 +295,9 @@ impl FileSystem {
 
     /// Gives an inode to an entry of the image. This is no change, so nothing records it.
     fn adopt(&mut self, folder: Ino, name: &[u8], node: &Arc<image::Node>) -> Result<Ino, Errno> {
-        let owner = self.mount_of(folder).map(|mount| mount.owner);
+        let owner = self.inode(folder).implied_owner;
         let mut inode = self.or_trouble(Inode::of_image(node, owner))?;
-        inode.join_mount_of(self.inode(folder));
+        inode.join_storage_of(self.inode(folder));
         let number = self.insert(inode);
         self.inode_mut(folder).entries.hide_in_image(name, node);
         self.set_entry(folder, name, Some(number));

@@ -84,7 +84,7 @@ pub use self::command::Command;
 pub use self::coverage::{Coverage, CoveredLine};
 pub use self::debug_port::DebugPort;
 pub use self::file_attributes::FileAttributes;
-pub use self::files::root::{MountSource, Root, RootMount};
+pub use self::files::root::{Discard, MountSource, Root, RootMount, Share};
 pub use self::files::{Files, Image};
 pub use self::focus::{Focus, SourceLine};
 pub use self::hash::FixedHasher;

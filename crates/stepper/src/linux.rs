@@ -6,7 +6,7 @@
 //! it from stop to stop. At each stop, [`calls`] either emulates the call, or lets the kernel run it, or
 //! holds the thread until the call can finish without blocking. A process therefore never sleeps in the
 //! kernel; if one does, the [`watchdog`] ends the run. A thread that makes no calls is preempted by
-//! [`spinning`], or by a patch to one of its [`loops`].
+//! [`spinning`], or by a patch to one of its [`loops`]. A [`slow_start`] holds it before it opens a port.
 //!
 //! These report events to the [`observers`], and know none of them: [`preemption`] holds threads between
 //! their calls, at [`places`] in their code, [`agents`] and [`gdb`] serve debuggers, and [`call_log`] lists
@@ -92,6 +92,7 @@ mod setup;
 mod shared_words;
 mod sharing;
 mod signals;
+mod slow_start;
 mod snapshot;
 mod spinning;
 mod stack;
@@ -131,6 +132,7 @@ use self::scheduler::Progress;
 use self::setup::Private;
 use self::shared_words::SharedWords;
 use self::signals::Signals;
+use self::slow_start::SlowStart;
 use self::stack::Stack;
 use self::storage::Storage;
 use self::streams::Streams;
@@ -167,6 +169,7 @@ pub struct Stepper {
     tasks: SortedMap<usize, Task>,
     current: usize,
     progress: Progress,
+    slow_start: SlowStart,
 
     // The emulated kernel.
     processes: Processes,
@@ -240,8 +243,9 @@ impl Stepper {
             epoch_ns: program.epoch_ns,
             stack: Rc::new(Stack::new(network, files, storage.program, shared)),
             storage,
-            interfaces: interfaces::of_host(program.host.as_ref().and_then(|host| host.address)),
+            interfaces: interfaces::of_host(program.host.as_ref()),
             progress: Progress::default(),
+            slow_start: SlowStart::default(),
             redials: Redials::default(),
             bridges: Bridges::default(),
             signals: Signals::default(),

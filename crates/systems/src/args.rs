@@ -15,12 +15,13 @@ use ovid_shell::{self as shell, quoted};
 
 use self::saved::SavedArgs;
 use crate::date;
-use crate::file::{Permissions, System};
+use crate::file::{Permissions, System, implied};
 
 #[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct SystemArgs {
-    /// The description of the system
+    /// The description of the system, or a Compose file. Without a system.toml, the Compose file in this
+    /// folder is tested
     #[arg(default_value = "system.toml")]
     pub(crate) file: PathBuf,
     /// Instead of a file, a suite in which to look for flaky tests, such as `go test ./...`, `pytest`,
@@ -30,6 +31,12 @@ pub struct SystemArgs {
     /// Run only this test of the suite, as named in the report. Can be repeated
     #[arg(long = "test", value_name = "NAME", conflicts_with_all = ["init", "merge"])]
     pub(crate) tests: Vec<String>,
+    /// Leave out these services of the Compose project, such as one that needs Docker's socket
+    #[arg(long, value_name = "SERVICES", value_delimiter = ',', conflicts_with_all = ["command", "init", "merge"])]
+    pub(crate) omit: Vec<String>,
+    /// Instead of testing, remove the images from the cache that have not been used for so many days
+    #[arg(long, value_name = "DAYS", exclusive = true)]
+    pub(crate) prune_images: Option<u16>,
     /// Stop at the first seed in which a suite fails, instead of measuring how often each test fails
     #[arg(long)]
     pub(crate) fail_fast: bool,
@@ -161,7 +168,7 @@ impl SystemArgs {
         self.seeds.unwrap_or(if self.seed.is_some() || self.saved.path.is_some() { 1 } else { 10 })
     }
 
-    /// `ovid test -- FILE` names a file, as in other commands.
+    /// `ovid test -- FILE` names a file, as in other commands. A Compose file can replace the default one.
     pub(crate) fn resolved(&self) -> Self {
         match &self.command[..] {
             [word]
@@ -172,6 +179,15 @@ impl SystemArgs {
                 let store =
                     if self.store == Path::new(SUITE_STORE) { "store".into() } else { self.store.clone() };
                 Self { file: word.into(), command: Vec::new(), store, ..self.clone() }
+            }
+            [] if !self.init
+                && self.file == Path::new("system.toml")
+                && self.file.symlink_metadata().is_err() =>
+            {
+                Self {
+                    file: implied::compose_beside(&self.file).unwrap_or(self.file.clone()),
+                    ..self.clone()
+                }
             }
             _ => self.clone(),
         }
@@ -208,6 +224,7 @@ impl SystemArgs {
                     asks_docker: !self.for_grader,
                     images: &self.images,
                     compose: self.compose.as_deref(),
+                    omitted: &self.omit,
                 },
             )?,
         };

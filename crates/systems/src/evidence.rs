@@ -191,6 +191,8 @@ impl Evidence {
         self.controls = std::mem::take(&mut seen.controls);
         (self.obstruction, self.date_hint) = (seen.obstruction.take(), seen.date_hint.take());
         self.failed_calls = seen.failed_calls.take();
+        self.has_started |= seen.depends_on_order;
+        self.notes.append(&mut seen.notes);
         let is_first_command =
             !system.has_workload() && seen.faults.is_empty() && log.commands.lines().nth(1).is_none();
         self.suspects_addresses = (!self.has_started || is_first_command)

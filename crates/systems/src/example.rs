@@ -8,23 +8,20 @@ use anyhow::{Context, bail, ensure};
 use ovid_agent::text::{listed, print_result};
 use ovid_shell::{parent, quoted, unknown};
 
+use crate::file::implied;
+
 /// Writes an example, or without a `name` and beside a Compose file, a system file for that project.
 pub(crate) fn init(files: &[(&str, &[u8])], name: Option<&str>, file: &Path) -> anyhow::Result<()> {
-    let compose = match &ovid_images::compose::default_files(parent(file))[..] {
-        [only] if name.is_none() => format!("{only:?}"),
-        all @ [_, ..] if name.is_none() => format!("{all:?}"),
-        _ => return write_example(files, name.unwrap_or("register"), file),
+    let Some(compose) = implied::compose_beside(file).filter(|_| name.is_none()) else {
+        return write_example(files, name.unwrap_or("register"), file);
     };
-    let comment = if file.with_file_name("images.tar").exists() { "" } else { "# " };
-    let text = format!(include_str!("example/compose.toml.in"), compose = compose, comment = comment);
+    let (text, suite) = implied::with_suite(&compose);
     File::create_new(file)
         .and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes()))
         .with_context(|| format!("cannot write {}", file.display()))?;
     let name = quoted(&file.to_string_lossy());
-    Ok(print_result(&format!(
-        "Wrote {name}. Put your test's command under [test], build or pull the images, and run:\n  ovid \
-         test {name}"
-    ))?)
+    let suite = suite.map(|command| format!(", with the suite `{command}`")).unwrap_or_default();
+    Ok(print_result(&format!("Wrote {name}{suite}. Build or pull the images, and run:\n  ovid test {name}"))?)
 }
 
 /// Writes the example `name`. Its `system.toml` becomes `file`, and no existing file is replaced.

@@ -4,6 +4,7 @@ mod command;
 mod containers;
 mod fault_kinds;
 mod fleet;
+pub(crate) mod implied;
 mod layout;
 mod lines;
 mod released;
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::anyhow;
 use clap::ValueEnum as _;
 use ovid_agent::sorted::SortedSet;
 use ovid_checkers::sanitizers::Policy;
@@ -28,6 +29,7 @@ use ovid_cluster::{
     Blueprint, CONTROL_PROGRAM, Kind, Limit, Limits, MACHINE_SOCKETS, NodeFiles, Room, SECONDS_MAX,
 };
 use ovid_engine::FixedHasher;
+use ovid_images::compose::Project;
 use ovid_maelstrom::options::Options;
 use ovid_search::{Choices, LONGEST_HOLD};
 use ovid_shell::Command;
@@ -55,6 +57,8 @@ pub(crate) struct System {
     /// The usual duration of a fault, and the mean time until the next one of its kind.
     pub(crate) fault_interval: Duration,
     longest_hold: Option<Duration>,
+    /// The most by which a service is usually slowed down when it starts.
+    pub(crate) longest_start: Duration,
     /// Whether the hosts have the folders and variables of the user's shell.
     pub(crate) inherits: bool,
     /// Whether the user has chosen the start of the calendar.
@@ -85,14 +89,13 @@ impl DerefMut for System {
 
 impl System {
     pub(crate) fn read(path: &Path, permissions: Permissions<'_>) -> anyhow::Result<Self> {
-        let name = path.display();
         let source = document::plain(&document::read(path, " (`ovid test --init` writes an example)")?);
-        ensure!(
-            !source.lines().any(|line| line.trim_end() == "services:") || document::parse(&source).is_ok(),
-            "{name} is a Compose file. `ovid test --init` in its folder writes a system file that names it"
-        );
-        Self::load(&source, path.parent().unwrap_or(path), permissions)
-            .map_err(|mistake| mistake.in_file(path))
+        let base = path.parent().unwrap_or(path);
+        if implied::is_compose(path, &source) {
+            let loaded = Self::load(&implied::keys(path), base, permissions);
+            return loaded.map_err(|mistake| anyhow!("{}: {}", path.display(), mistake.what));
+        }
+        Self::load(&source, base, permissions).map_err(|mistake| mistake.in_file(path))
     }
 
     /// A system that has only a suite.
@@ -188,16 +191,14 @@ impl System {
             top.require("servers", "[servers], or list only client-pause and client-kill")?;
         }
         test_faults.retain(|kind| kind.hits_clients());
-        let mut digest = FixedHasher::default();
-        digest.write(source.as_bytes());
-        for service in compose.iter().flat_map(|it| &it.services) {
-            (&service.container.arguments, &service.container.env, &service.ports).hash(&mut digest);
-        }
+        let digest = digest(source, compose.as_ref());
         let default_progress_s = 60 + compose.as_ref().map_or(0, |it| it.health_delay().as_secs());
         let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
         let setup = top.get("setup").map(|item| scope.script(item)).transpose()?;
         let time_limit_s = number("time-limit", 1..=SECONDS_MAX, 20)?;
-        let workload = workload::options(&top, clients, !test.commands.is_empty())?;
+        let workload = workload::options(&top, clients, !test.commands.is_empty() || compose.is_some())?;
+        let flag = |key, default| top.get(key).map_or(Ok(default), Item::boolean);
+        let probes_ports = flag("probe-ports", test.commands.is_empty() && workload.is_none())?;
         let progress_timeout_s = number("progress-timeout", 1..=SECONDS_MAX, default_progress_s)?;
         let cluster = Blueprint {
             servers,
@@ -206,9 +207,11 @@ impl System {
             compose,
             containers,
             test_hosts: test.hosts(setup.as_ref()),
+            probes_ports,
+            keeps_addresses: flag("keep-addresses", false)?,
             progress_timeout: Duration::from_secs(progress_timeout_s),
             longest_fault: seconds(&top, "longest-fault", TIMEOUTS)?.unwrap_or(20 * fault_interval),
-            victims_max: usize::try_from(number("victims", 1..=SERVERS_MAX, SERVERS_MAX)?)
+            victims_max: usize::try_from(number("victims", 1..=HOSTS_MAX, HOSTS_MAX)?)
                 .expect("a small number"),
             limits: limits(&top)?,
             machine_sockets: absolute_paths(&top, MACHINE_SOCKETS)?,
@@ -227,9 +230,10 @@ impl System {
             time_limit_s,
             fault_interval,
             longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
+            longest_start: seconds(&top, "longest-start", 0.0..=60.0)?.unwrap_or(Duration::from_secs(3)),
             inherits: top.get("surroundings").map_or(Ok(false), is_inherited)?,
             has_date: top.get("date").is_some(),
-            digest: digest.finish(),
+            digest,
         };
         system.check_faults_of_services(&top)?;
         system.check_custom_faults(&top)?;
@@ -244,6 +248,15 @@ impl System {
             None => Ok(()),
         }
     }
+}
+
+fn digest(source: &str, compose: Option<&Project>) -> u64 {
+    let mut digest = FixedHasher::default();
+    digest.write(source.as_bytes());
+    for service in compose.iter().flat_map(|it| &it.services) {
+        (&service.container.arguments, &service.container.env, &service.ports).hash(&mut digest);
+    }
+    digest.finish()
 }
 
 fn role_keys() -> Vec<&'static str> {
@@ -351,6 +364,8 @@ const ROLE_KEYS: [&str; 14] = [
 ];
 const TIMEOUTS: RangeInclusive<f64> = 0.001..=86_400.0;
 const SERVERS_MAX: u64 = 32;
+/// Together with the containers.
+const HOSTS_MAX: u64 = ovid_cluster::hosts::CONTROL as u64 - 1;
 
 #[cfg(test)]
 mod tests {

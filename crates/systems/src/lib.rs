@@ -1,8 +1,10 @@
 //! `ovid test`: tests the unmodified servers that a TOML [`file`] describes, or a plain suite.
 //!
 //! This crate is a subject of [`ovid_search`]. It turns a file, its [`args`] and its [`folders`] into a
-//! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`], and [`watchers`] find
-//! their moments. A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that
+//! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`] and the [`paces`] of
+//! starts, and [`watchers`] find the faults' moments.
+//!
+//! A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that
 //! outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
 //! [`reports`] present the outcome, with the command for its [`replay`] and the tests whose failures are
 //! [`steady`], and the [`coverage`] of the seeds. A suite can also run on [`linux`] itself.
@@ -21,6 +23,7 @@ mod folders;
 mod junit;
 mod linux;
 mod outline;
+mod paces;
 mod replay;
 mod reports;
 mod results;
@@ -35,6 +38,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use anyhow::ensure;
 use ovid_checkers::history::Validity;
@@ -58,6 +62,8 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
         debugging::test(args, flag).map(|()| Validity::Unknown)
     } else if args.init {
         example::init(files, args.example.as_deref(), &args.file).map(|()| Validity::Valid)
+    } else if let Some(days) = args.prune_images {
+        image::prune(Duration::from_secs(86_400 * u64::from(days))).map(|()| Validity::Valid)
     } else if args.only_unpack {
         image::unpack_all(&args.images).map(|()| Validity::Valid)
     } else if args.only_outline {
@@ -74,11 +80,12 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
         prepare(args).and_then(|it| linux::print(&it.system, &it.base, &it.stop)).map(|()| Validity::Unknown)
     } else {
         reports::clear(args).and_then(|()| {
-            if args.merge.is_empty() {
-                return with_session(args, run_seeds);
-            }
-            let mut outcome = Outcome::merge(&args.merge)?;
-            outcome.publish(args).map(|()| outcome.validity())
+            let result = if args.merge.is_empty() {
+                with_session(args, run_seeds)
+            } else {
+                Outcome::merge(&args.merge).and_then(|mut it| it.publish(args).map(|()| it.validity()))
+            };
+            result.inspect_err(|error| reports::write_error(args, error))
         })
     };
     // Status 1 must mean that the system is wrong.

@@ -132,6 +132,19 @@ pub(crate) fn clear(args: &SystemArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Fills a `JUnit` report that is still empty, since a CI server would not show why it is.
+pub(crate) fn write_error(args: &SystemArgs, error: &anyhow::Error) {
+    let Some(path) = args.junit.as_ref().filter(|it| it.metadata().is_ok_and(|it| it.len() == 0)) else {
+        return;
+    };
+    let (title, details) = (args.title(), format!("{error:#}"));
+    let message = details.lines().next().unwrap_or_default().to_owned();
+    let cases = vec![junit::Case { name: "start".to_owned(), status: Status::Error, message, details }];
+    let suites = vec![junit::Suite { name: title.clone(), cases }];
+    // The error itself is printed anyway.
+    let _ = fs::write(path, junit::Report { class: &title, suites }.to_string());
+}
+
 /// Gives the grader a report with only an error. Without one, it shows our standard error.
 pub(crate) fn tell_grader(args: &SystemArgs, error: &anyhow::Error) {
     if let Some(path) = args.json.as_ref().filter(|_| args.for_grader) {

@@ -176,7 +176,8 @@ fn describe_load(system: &System, recording: &Recording, run: Option<&Run>) -> S
         system.has_test().then(|| format!("{commands} ran")),
     ];
     let counts: Vec<_> = counts.into_iter().flatten().collect();
-    format!("\n{} in {seconds:.1} virtual seconds.", counts.join(" and "))
+    let what = if counts.is_empty() { "The run ended".to_owned() } else { counts.join(" and ") };
+    format!("\n{what} in {seconds:.1} virtual seconds.")
 }
 
 fn describe_final_reads(reads: FinalReads, validity: Validity) -> Option<String> {

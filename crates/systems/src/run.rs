@@ -23,7 +23,6 @@ use ovid_cluster::Context;
 use ovid_search::{Choices, Report, Subject, Trial};
 
 pub(crate) use self::commands::COMMANDS;
-pub(crate) use self::reuse::SEEDS_PER_START;
 pub(crate) use self::verdict::review;
 use crate::evidence::{Evidence, TestLog};
 use crate::file::System;

@@ -7,11 +7,12 @@ use std::{fs, io};
 use anyhow::{Context as _, ensure};
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::{print_note, printable};
-use ovid_engine::Image;
-use ovid_images::container::Bind;
+use ovid_engine::{Image, MountSource, RootMount, Share};
+use ovid_images::container::{Bind, Container};
 
 use super::Blueprint;
 use super::folders::{Folders, Omissions};
+use super::sharing::Sharing;
 
 #[derive(Debug)]
 pub(crate) struct Binds {
@@ -22,7 +23,8 @@ pub(crate) struct Binds {
     /// Whether all sources must be in that folder.
     is_confined: bool,
     omissions: Omissions,
-    pub(crate) empty: Image,
+    empty: Image,
+    sharing: Sharing,
     sources: Mutex<SortedMap<PathBuf, Option<Image>>>,
 }
 
@@ -34,8 +36,10 @@ impl Binds {
         let project = blueprint.compose.as_ref().filter(|_| own.is_none());
         let empty = folders.omissions.scratch.canonicalize()?.join("empty");
         fs::create_dir_all(&empty)?;
+        let base = project.map_or(known.0, |it| &it.folder).clone();
         let binds = Self {
-            base: project.map_or(known.0, |it| &it.folder).clone(),
+            sharing: Sharing::new(blueprint, &base),
+            base,
             known: (known.0.clone(), known.1.clone()),
             is_confined: own.is_some(),
             omissions: folders.omissions.clone(),
@@ -50,8 +54,31 @@ impl Binds {
         Ok(binds)
     }
 
+    /// The first service that has the same disk as this server, or else the server itself.
+    pub(crate) fn disk_of(&self, id: u32) -> u32 {
+        self.sharing.disk_of(id)
+    }
+
+    pub(crate) fn mount(&self, bind: &Bind, container: &Container) -> anyhow::Result<RootMount> {
+        let mut mount;
+        if let Some((group, name, part)) = self.sharing.group_of(bind) {
+            let mut share = Share::new(name, self.source(&group.outermost)?);
+            part.clone_into(&mut share.part);
+            share.owners = group.owners.clone().into_iter().collect();
+            mount = RootMount::new(&bind.target, MountSource::Shared(share));
+        } else {
+            let source = self.source(bind)?;
+            // The real owners differ between machines, and the user's own usually has the service's id.
+            let owner = if source.is_some() { container.owner() } else { (0, 0) };
+            mount = RootMount::new(&bind.target, MountSource::Copy(source.unwrap_or(self.empty.clone())));
+            mount.owner = owner;
+        }
+        mount.is_read_only = bind.is_read_only;
+        Ok(mount)
+    }
+
     /// `None` if the source is missing, and may be.
-    pub(crate) fn source(&self, bind: &Bind) -> anyhow::Result<Option<Image>> {
+    fn source(&self, bind: &Bind) -> anyhow::Result<Option<Image>> {
         let mut sources = self.sources.lock().expect("no thread panics with the lock");
         let name = printable(&bind.source.to_string_lossy(), "").to_string();
         if !sources.contains_key(&bind.source) {

@@ -24,15 +24,27 @@ impl<'a> Context<'a> {
         for id in blueprint.image_ids() {
             self.cluster().tell(News::Observed(format!("image {id}")));
         }
-        let (end, seconds) = (self.now() + blueprint.progress_timeout, blueprint.progress_timeout.as_secs());
-        let give_up = |why| (self.now() >= end).then(|| News::Failed(format!("After {seconds} s, {why}")));
+        self.cluster().begin_startup();
+        let give_up = |why| {
+            let (now, seconds) = (self.now(), blueprint.progress_timeout.as_secs());
+            self.cluster().startup.is_late(now).then(|| News::Failed(format!("After {seconds} s, {why}")))
+        };
         for (id, needed) in &blueprint.layout.start_order {
             for &other in needed {
                 self.await_server(blueprint.server(other), &give_up).await?;
             }
-            self.spawn(self.clone().start_in_turn(*id));
+            self.spawn(self.clone().start_at_pace(*id));
         }
-        self.await_readiness(give_up).await
+        self.await_readiness(give_up).await?;
+        if self.cluster().startup.has_setback() {
+            // It may have hit a server that had been ready.
+            self.await_readiness(give_up).await?;
+        }
+        self.conclude_start().await;
+        if blueprint.probes_ports {
+            self.survey_ports().await;
+        }
+        Ok(())
     }
 
     /// Starts all clients, and gives them a moment to initialise.
@@ -62,6 +74,10 @@ impl<'a> Context<'a> {
             let output = self.cluster().last_output(server.id);
             let output = if output.is_empty() { output } else { format!("\nIts last output:{output}") };
             let news = on_delay(format!("server {} is not ready: {why}{output}", blueprint.name(server.id)));
+            let news = match news {
+                Some(News::Failed(text)) => self.cluster().fail_start(server.id, text)?,
+                other => other,
+            };
             let outage = Sign::Outage(server.id, began);
             self.cluster().seen.signs.outage = Some(outage.clone());
             if let Some(news) = news {
@@ -108,10 +124,13 @@ impl<'a> Context<'a> {
             let advice = if server.ready.is_none() { FOR_WORKERS } else { "" };
             return Ok(Some(format!("it has opened no port on {address} or on 0.0.0.0{advice}")));
         }
-        let why = match &server.ready {
+        let mut why = match &server.ready {
             Some(ready) => self.run(host, ready, server.ready_timeout).await?,
             None => self.confirm_health(server).await?,
         };
+        if why.is_none() && self.cluster().is_healed {
+            why = self.check_ports(id).await;
+        }
         // The check may need a server or a link that the test has taken away.
         Ok(why.filter(|_| !self.cluster().is_obstructed()))
     }
@@ -161,6 +180,7 @@ impl<'a> Context<'a> {
         };
         loop {
             self.wait(FOREVER, is_due).await;
+            self.await_second_chance(host).await;
             self.back_off(host).await;
             let mut cluster = self.cluster();
             if is_due(&mut cluster) {
@@ -207,7 +227,7 @@ impl Cluster<'_> {
     }
 
     /// Also repairs a damaged file, as an operator would.
-    fn restart(&mut self, host: u32) -> anyhow::Result<()> {
+    pub(super) fn restart(&mut self, host: u32) -> anyhow::Result<()> {
         self.stop(host);
         if let Some(damage) = self.conditions(host).damage.take() {
             let is_repaired = self.on_disk(host, (), move |_, files| damage.repair(files))?;

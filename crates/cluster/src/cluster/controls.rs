@@ -148,10 +148,11 @@ impl Cluster<'_> {
         self.set_paused(id, is_paused);
     }
 
-    /// Gives a server that is down a host name, the addresses of its networks, and perhaps an image.
+    /// Gives a server that is down a host name, the addresses of its networks, and perhaps an image. It
+    /// then has the disk of the server `like`.
     pub(crate) fn replace_machine(
         &mut self,
-        id: u32,
+        [id, like]: [u32; 2],
         hostname: &str,
         container: Option<&Arc<Container>>,
     ) -> anyhow::Result<()> {
@@ -161,11 +162,10 @@ impl Cluster<'_> {
         if addresses.is_empty() {
             addresses.push(blueprint.address(id));
         }
-        let binds = blueprint.binds();
         let machine = match container {
             _ if node.is_installed => node.machine.clone(),
             Some(container) => {
-                Machine::of_container(&node.name, &addresses, &self.surroundings, container, binds)?
+                Machine::of_container([id, like], &addresses, &self.surroundings, container, blueprint)?
             }
             None => Machine::new(
                 &node.name,
@@ -175,6 +175,7 @@ impl Cluster<'_> {
             )?,
         };
         self.node(id).machine = machine.sibling(hostname, addresses[0]);
+        self.write_addresses(id)?;
         Ok(())
     }
 
@@ -203,7 +204,9 @@ impl Cluster<'_> {
 
     /// Whether the run keeps track of what a server has not synced. That is costly with mapped files.
     pub(crate) fn can_lose_writes(&self, id: u32) -> bool {
-        self.blueprint.server(id).can_lose_writes() || self.blueprint.uses_controls()
+        let (servers, binds) = (&self.blueprint.servers, self.blueprint.binds());
+        servers.iter().any(|it| it.can_lose_writes() && binds.disk_of(it.id) == binds.disk_of(id))
+            || self.blueprint.uses_controls()
     }
 
     /// Starts a server or client, unless the test has meanwhile stopped, started or wiped it.
@@ -212,6 +215,7 @@ impl Cluster<'_> {
             self.start(host, self.blueprint.server(host - CLIENTS).client.as_slice(), true, None)?;
             self.send(host, self.nodes[&host].introduction.clone());
         } else if self.may_start(host) && self.nodes[&host].is_installed {
+            self.renew_addresses(host)?;
             let ordered = self.orders(host).command.clone().map(|command| vec![command]);
             self.start(host, ordered.as_ref().unwrap_or(&self.blueprint.server(host).run), true, None)?;
             self.note_start(host);
@@ -240,6 +244,18 @@ impl Cluster<'_> {
             let inside = process.inside;
             self.kill_process(host, inside);
             self.has_changed = true;
+        }
+    }
+
+    /// Kills those of these servers that have one disk without a word to their peers, so that they can
+    /// [lose power](Self::cut_power) together.
+    pub(crate) fn cut_shared_power(&mut self, servers: &[u32]) {
+        let binds = self.blueprint.binds();
+        for &id in servers {
+            if servers.iter().any(|&other| other != id && binds.disk_of(other) == binds.disk_of(id)) {
+                self.engine.call(id, move |engine| engine.network().power_off(id));
+                self.stop(id);
+            }
         }
     }
 

@@ -3,12 +3,15 @@
 //! A [`request`] travels like one of [`ovid-control`](super::control), and ends in the same controls. The
 //! [`daemon`] knows the services of a [`compose`] project, and gives each container of the test's own
 //! [`creation`] a spare server. [`lifecycle`] and [`networks`] change them, [`listings`] describe them with a
-//! [`template`], and [`output`] has what they print.
+//! [`template`], and [`output`] has what they print. [`addresses`] change when services start again, and
+//! [`copying`] reaches their files.
 //!
 //! **Invariant.** A request fails only as it would under Docker. Any other that cannot be carried out ends
 //! the run without a verdict, because the suite may ignore its status.
 
+mod addresses;
 mod compose;
+mod copying;
 mod creation;
 pub(crate) mod daemon;
 mod lifecycle;
@@ -24,7 +27,7 @@ use std::time::Duration;
 use clap::Parser as _;
 use ovid_agent::text::printable;
 
-use self::request::{ContainerVerb, ImageVerb, Request, VERSION};
+use self::request::{CONTINUE, ContainerVerb, ImageVerb, Prunable, PruneVerb, Request, VERSION};
 use super::mailbox::{Caller, DOCKER_NAMES, MISUSED, Reply};
 use super::tasks::Context;
 
@@ -48,7 +51,7 @@ impl Context<'_> {
         mut words: Vec<String>,
     ) -> anyhow::Result<()> {
         let line = printable(&words.join(" "), "").to_string();
-        if words[0] == DOCKER_NAMES[1] {
+        if words[0] == DOCKER_NAMES[1] && !words.get(1).is_some_and(|verb| verb.starts_with(CONTINUE)) {
             words.insert(1, "compose".to_owned());
         } else if words.get(1..3).is_some_and(|verb| verb == ["image", "rm"]) {
             "rmi".clone_into(&mut words[2]);
@@ -84,20 +87,39 @@ impl Context<'_> {
 
     async fn dispatch(&self, caller: Caller, directory: &Path, request: Request) -> Result<Reply, Refusal> {
         match request {
-            Request::Plain(verb) | Request::Container(verb) => self.container_verb(caller, verb).await,
+            Request::Plain(verb) | Request::Container(Prunable::Other(verb)) => {
+                self.container_verb(caller, directory, verb).await
+            }
             Request::Network(verb) => self.cluster().network_verb(verb),
-            Request::PlainImage(verb) | Request::Image(verb) => self.image_verb(verb),
+            Request::PlainImage(verb) | Request::Image(Prunable::Other(verb)) => self.image_verb(verb),
             Request::Compose(request) => self.compose_verb(caller, directory, request).await,
+            Request::ContinueLogs(logs) => self.follow_services(logs).await,
+            Request::Image(Prunable::Prune(_)) => Ok(Reply::default()),
+            Request::Container(Prunable::Prune(_)) | Request::Volume(_) => {
+                let are_volumes = matches!(request, Request::Volume(_));
+                self.cluster().prune(!are_volumes, are_volumes);
+                Ok(Reply::default())
+            }
+            Request::System(PruneVerb::Prune(prune)) => {
+                self.cluster().prune(true, prune.volumes);
+                self.cluster().prune_networks();
+                Ok(Reply::default())
+            }
             Request::Version => Ok(Reply::lines([format!("Docker {VERSION}")])),
         }
     }
 
-    async fn container_verb(&self, caller: Caller, verb: ContainerVerb) -> Result<Reply, Refusal> {
+    async fn container_verb(
+        &self,
+        caller: Caller,
+        directory: &Path,
+        verb: ContainerVerb,
+    ) -> Result<Reply, Refusal> {
         let find = |name: &str| self.cluster().docker.find(name);
         match verb {
             ContainerVerb::Run { detach, create } => self.run_container(&create, detach).await,
             ContainerVerb::Create(create) => {
-                let place = self.cluster().create_container(&create)?;
+                let place = self.cluster().create_container(&create, None)?;
                 Ok(Reply::lines([&self.cluster().docker.containers[place].id]))
             }
             ContainerVerb::Change(change) => self.change_by_names(&change).await,
@@ -112,6 +134,9 @@ impl Context<'_> {
             ContainerVerb::Port { name, port } => {
                 let place = find(&name)?;
                 self.cluster().list_ports(place, port)
+            }
+            ContainerVerb::Cp { source, target, .. } => {
+                self.cluster().copy((caller, directory), [&source, &target], |it, name| it.docker.find(name))
             }
             ContainerVerb::Continue(position) => self.follow(position).await,
         }

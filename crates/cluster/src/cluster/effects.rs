@@ -160,6 +160,9 @@ impl Cluster<'_> {
     /// Kills the victims. Returns those that the fault must start again.
     pub(super) fn strike(&mut self, fault: &Fault) -> anyhow::Result<Vec<u32>> {
         let stopped: Vec<_> = fault.victims.iter().copied().filter(|&host| self.is_serving(host)).collect();
+        if fault.kind == Kind::PowerLoss {
+            self.cut_shared_power(&stopped);
+        }
         for &host in &fault.victims {
             // The script of a server's setup or of a custom fault is spared.
             if hosts::is_server(host) && !stopped.contains(&host) && self.node(host).process.is_some() {

@@ -43,7 +43,7 @@ impl Context<'_> {
         self.cluster().announce(fault);
         let (blueprint, stopped) = (self.blueprint(), self.cluster().strike(fault)?);
         let (early, late) = stopped.split_at(stopped.len().min(blueprint.servers.len() / 2 + 1));
-        early.iter().try_for_each(|&id| self.cluster().start_service(id))?;
+        early.iter().try_for_each(|&id| self.cluster().start_after_fault(id))?;
         if !late.is_empty() {
             let end = self.now() + blueprint.longest_fault.min(LATE_MAX);
             self.sleep_until(end.min(self.now() + IN_FLIGHT)).await;
@@ -59,6 +59,7 @@ impl Context<'_> {
         self.cluster().is_healed = true;
         self.cluster().has_changed = true;
         self.wait(FOREVER, |cluster| cluster.active_faults.is_empty()).await;
+        self.cluster().end_slow_starts();
         self.cluster().skip_backoffs();
         self.cluster().tell(News::Healed);
         self.await_readiness(|why| Some(News::Unready(why))).await?;
@@ -67,6 +68,9 @@ impl Context<'_> {
             if cluster.conditions(host).excused_until.take().is_some() {
                 cluster.excuse(host);
             }
+        }
+        if cluster.blueprint.probes_ports {
+            cluster.note_probes();
         }
         cluster.tell(News::Ready);
         Ok(())
@@ -103,7 +107,7 @@ impl Context<'_> {
                 self.cluster().wipe(host);
                 self.clone().bring_up(host).await?;
             } else {
-                self.cluster().start_service(host)?;
+                self.cluster().start_after_fault(host)?;
             }
         }
         Ok(())

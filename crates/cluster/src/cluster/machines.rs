@@ -42,8 +42,7 @@ impl Hosts {
             {
                 let others = networks(blueprint, host).into_iter().flatten().skip(1).map(|it| it.address);
                 let addresses: Vec<_> = [address].into_iter().chain(others).collect();
-                let binds = blueprint.binds();
-                Machine::of_container(&name, &addresses, &surroundings, container, binds)?
+                Machine::of_container([host; 2], &addresses, &surroundings, container, blueprint)?
             } else {
                 let own = blueprint.folders().server_folder.as_ref().filter(|_| hosts::is_server(host));
                 Machine::new(&name, address, &surroundings, own)?

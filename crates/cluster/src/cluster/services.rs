@@ -6,11 +6,13 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 use ovid_images::compose::{Condition, Dependency};
 use ovid_images::container::{Container, HealthCheck, Restart};
 use ovid_shell::describe_exit;
 
+use super::startup::Mark;
 use super::tasks::Context;
 use super::{Cluster, FOREVER, News, PORT_WAIT, RESTART_DELAY};
 use crate::blueprint::Server;
@@ -36,6 +38,9 @@ pub(crate) struct Status {
     former_exit: Option<ExitStatus>,
     /// The servers that one request of the test starts together. It then waits for no others.
     companions: Option<Vec<u32>>,
+    /// The most time that a slow start adds, and what the others had achieved when it started.
+    pub(super) slack: Duration,
+    pub(super) earlier_marks: SortedSet<(u32, Mark)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,20 +54,23 @@ pub(crate) enum Health {
 impl Context<'_> {
     /// Starts a server when the conditions of its `depends_on` hold.
     pub(crate) async fn start_in_turn(self, id: u32) -> anyhow::Result<()> {
-        self.await_dependencies(id).await;
+        self.await_dependencies(id).await?;
         self.bring_up(id).await
     }
 
-    async fn await_dependencies(&self, id: u32) {
+    pub(super) async fn await_dependencies(&self, id: u32) -> anyhow::Result<()> {
         let is_decided = |it: &mut Cluster<'_>| it.obstacle(id).is_none_or(|(_, is_final)| is_final);
-        if !is_decided(&mut self.cluster()) {
-            self.wait(FOREVER, is_decided).await;
-        }
-        let obstacle = self.cluster().obstacle(id);
-        if let Some((why, _)) = obstacle {
-            self.cluster()
-                .tell(News::Failed(format!("Service {} cannot start: {why}", self.blueprint().name(id))));
-            self.sleep_until(FOREVER).await;
+        loop {
+            if !is_decided(&mut self.cluster()) {
+                self.wait(FOREVER, is_decided).await;
+            }
+            let Some((why, _)) = self.cluster().obstacle(id) else { return Ok(()) };
+            let text = format!("Service {} cannot start: {why}", self.blueprint().name(id));
+            let failure = self.cluster().fail_start(id, text)?;
+            if let Some(news) = failure {
+                self.cluster().tell(news);
+                self.sleep_until(FOREVER).await;
+            }
         }
     }
 
@@ -144,7 +152,9 @@ impl Context<'_> {
 
     async fn watch_health(&self, id: u32, start: u32, check: &HealthCheck) -> anyhow::Result<()> {
         let grace_end = self.cluster().status(id).started_at + check.start_period;
-        let is_in_grace = || self.now() < grace_end && self.cluster().status(id).health == Health::Starting;
+        let is_starting_before =
+            |end| self.now() < end && self.cluster().status(id).health == Health::Starting;
+        let is_in_grace = || is_starting_before(grace_end);
         let is_over = |cluster: &mut Cluster<'_>| !cluster.still_runs(id, start);
         let mut failures = 0;
         loop {
@@ -154,7 +164,10 @@ impl Context<'_> {
             if is_over(&mut self.cluster()) {
                 return Ok(());
             }
-            let counts = !is_in_grace();
+            // The settings of the check need not allow for a start that ovid has slowed down.
+            let slack = self.cluster().status(id).slack;
+            let counts =
+                !is_starting_before(grace_end + if slack.is_zero() { slack } else { slack + check.interval });
             let execution = self.exec(id, &check.command, check.timeout).await?;
             let mut cluster = self.cluster();
             let Some(execution) = execution.filter(|_| !is_over(&mut cluster)) else { return Ok(()) };
@@ -243,14 +256,15 @@ impl Cluster<'_> {
             (true, true) => START_TIME,
             (true, false) => PORT_WAIT,
         };
-        let is_new =
-            self.engine.now() < status.started_at + port_timeout.min(self.blueprint.progress_timeout / 2);
+        let port_timeout = status.slack + port_timeout.min(self.blueprint.progress_timeout / 2);
+        let is_new = self.engine.now() < status.started_at + port_timeout;
         (is_new && !self.has_open_ports(id)).then(|| "it has just started, and has opened no port".to_owned())
     }
 
     pub(super) fn note_start(&mut self, id: u32) {
         let (started_at, was_disturbed) = (self.engine.now(), self.is_disturbed(id));
         *self.status(id) = Status { started_at, was_disturbed, ..Status::default() };
+        self.status(id).earlier_marks = self.marks();
     }
 
     /// Decides what follows the exit of a container. A fault may excuse it.
@@ -259,7 +273,7 @@ impl Cluster<'_> {
         if is_excused || node.orders.is_stopped {
             return;
         }
-        let is_early = self.engine.now() < node.status.started_at + START_TIME;
+        let is_early = self.engine.now() < node.status.started_at + node.status.slack + START_TIME;
         let is_by_policy = match policy {
             Restart::No => false,
             Restart::Always => true,
@@ -287,9 +301,8 @@ impl Cluster<'_> {
         } else if !is_premature && !server.restarts {
             self.keep_failed_calls(id);
             self.note_sign(id, "the exit of");
-            return self.tell(News::Failed(format!(
-                "Service {name} exited, and no `restart` policy starts it again: {how}"
-            )));
+            let text = format!("Service {name} exited, and no `restart` policy starts it again: {how}");
+            return self.fail_service(id, text);
         }
         if !exit.success() {
             self.seen.crashes.entry(name).or_insert(Crashes { count: 0, first: how }).count += 1;
@@ -305,14 +318,15 @@ impl Cluster<'_> {
     fn is_disturbed(&self, id: u32) -> bool {
         let is_settled = |other: u32| {
             let node = &self.nodes[&other];
-            let is_new = node.starts > 1 && self.engine.now() < node.status.started_at + START_TIME;
+            let is_new = node.starts > 1
+                && self.engine.now() < node.status.started_at + node.status.slack + START_TIME;
             self.is_idle(other) || self.is_running(other) && node.conditions.paused_at.is_none() && !is_new
         };
         !self.cuts.is_empty() || !self.blueprint.servers.iter().all(|it| it.id == id || is_settled(it.id))
     }
 
     /// What a service waits for before its first start, and whether Compose would give up.
-    fn obstacle(&self, id: u32) -> Option<(String, bool)> {
+    pub(super) fn obstacle(&self, id: u32) -> Option<(String, bool)> {
         let mut pending = None;
         let companions = self.nodes[&id].status.companions.as_ref();
         for Dependency { service, condition, is_required } in
@@ -333,9 +347,10 @@ impl Cluster<'_> {
                     }
                     Condition::Completed if !status.is_finished => ("that has not ended".to_owned(), false),
                     Condition::Healthy if status.is_finished => ("that has exited".to_owned(), true),
-                    Condition::Healthy if is_checked && status.health != Health::Healthy => {
-                        (status.describe_health(), status.health == Health::Unhealthy)
-                    }
+                    Condition::Healthy if is_checked && status.health != Health::Healthy => (
+                        status.describe_health(),
+                        status.health == Health::Unhealthy && !self.startup.has_setback(),
+                    ),
                     _ => continue,
                 };
                 let why = format!("it depends on {name}, and {why}");

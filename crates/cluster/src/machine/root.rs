@@ -10,30 +10,26 @@ use ovid_images::container::Container;
 use ovid_shell::Command;
 
 use super::{Machine, Surroundings};
-use crate::blueprint::Binds;
+use crate::blueprint::Blueprint;
 
 impl Machine {
-    /// Machines with one `name` have the same disk. There must be an address.
+    /// The container of the server `id`. It has the disk of the server `like`, with whatever that shares.
+    /// There must be an address.
     pub(crate) fn of_container(
-        name: &str,
+        [id, like]: [u32; 2],
         addresses: &[Ipv4Addr],
         surroundings: &Surroundings,
         container: &Arc<Container>,
-        binds: &Binds,
+        blueprint: &Blueprint,
     ) -> anyhow::Result<Self> {
-        let home = surroundings.homes.join(name);
+        let home = surroundings.homes.join(blueprint.name(blueprint.binds().disk_of(like)));
         for part in ["stepper", "files"] {
             fs::create_dir_all(home.join(part))?;
         }
         let mut root = container.root.clone();
+        root.tree = id;
         for bind in &container.binds {
-            let source = binds.source(bind)?;
-            // The real owners differ between machines, and the user's own usually has the service's id.
-            let owner = if source.is_some() { container.owner() } else { (0, 0) };
-            let mut mount =
-                RootMount::new(&bind.target, MountSource::Copy(source.unwrap_or(binds.empty.clone())));
-            (mount.is_read_only, mount.owner) = (bind.is_read_only, owner);
-            root.mounts.push(mount);
+            root.mounts.push(blueprint.binds().mount(bind, container)?);
         }
         for mount in implied_mounts(container, addresses) {
             if root.mounts.iter().all(|other| other.path != mount.path) {
@@ -52,6 +48,17 @@ impl Machine {
             trees: Vec::new(),
             container: Some(Arc::clone(container)),
         })
+    }
+
+    /// Gives a container other addresses. Returns its new /etc/hosts, if that has changed.
+    pub(crate) fn set_addresses(&mut self, addresses: &[Ipv4Addr]) -> Option<Vec<u8>> {
+        self.host.address = Some(*addresses.first()?);
+        let container = self.container.as_ref().filter(|it| !it.has_mount_at(HOSTS.as_ref()))?;
+        let mount = self.host.root.as_mut()?.mounts.iter_mut().find(|it| it.path == Path::new(HOSTS))?;
+        let (MountSource::Text { bytes, .. }, text) = (&mut mount.source, hosts(container, addresses)) else {
+            return None;
+        };
+        (std::mem::replace(bytes, text.into()) != *bytes).then(|| bytes.clone())
     }
 
     /// Makes a folder in a container's /tmp writable and lasting, whatever its /tmp is.
@@ -82,26 +89,26 @@ impl Machine {
 /// What a container has unless it mounts something else there.
 fn implied_mounts(container: &Container, addresses: &[Ipv4Addr]) -> Vec<RootMount> {
     let name = &container.hostname;
-    let mut hosts = vec!["127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned()];
-    hosts.extend(container.extra_hosts.iter().map(|(name, address)| format!("{address}\t{name}\n")));
-    hosts.extend(addresses.iter().map(|address| format!("{address}\t{name}\n")));
     let texts = [
-        ("/etc/hosts", hosts.concat()),
+        (HOSTS, hosts(container, addresses)),
         ("/etc/hostname", format!("{name}\n")),
         ("/etc/resolv.conf", format!("nameserver {}\noptions ndots:0\n", NAME_SERVER.ip())),
         ("/.dockerenv", String::new()),
     ];
     let texts =
         texts.map(|(path, text)| RootMount::new(path, MountSource::Text { bytes: text.into(), mode: 0o644 }));
-    let mut volumes = container.image.defaults.standard.volumes().clone().unwrap_or_default();
-    // The library keeps them in a hash table.
-    volumes.sort();
-    volumes.push(OWN_VOLUME.to_owned());
-    let volumes =
-        volumes.into_iter().map(|path| RootMount::new(Path::new("/").join(&path), MountSource::Volume(path)));
-    texts.into_iter().chain(volumes).collect()
+    let own = RootMount::new(OWN_VOLUME, MountSource::Volume(OWN_VOLUME.to_owned()));
+    texts.into_iter().chain(container.image_volumes()).chain([own]).collect()
 }
 
+fn hosts(container: &Container, addresses: &[Ipv4Addr]) -> String {
+    let mut lines = vec!["127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned()];
+    lines.extend(container.extra_hosts.iter().map(|(name, address)| format!("{address}\t{name}\n")));
+    lines.extend(addresses.iter().map(|address| format!("{address}\t{}\n", container.hostname)));
+    lines.concat()
+}
+
+const HOSTS: &str = "/etc/hosts";
 /// An image may have no /tmp, or a read-only one.
 const OWN_VOLUME: &str = "/.ovid";
 pub(super) const REPORT_FILE: &str = "/.ovid/antithesis/sdk.jsonl";

@@ -3,7 +3,7 @@
 use std::process::ExitStatus;
 
 use ovid_agent::time::Time;
-use ovid_stepper::{Command, Error, Files, Stepper};
+use ovid_stepper::{Command, Discard, Error, Stepper};
 
 use super::{Engine, Event};
 
@@ -36,9 +36,18 @@ impl Engine {
     /// Like [`Engine::wipe`], but a container keeps its volumes and its copies of the machine's files. Its
     /// next program may have another root.
     pub fn recreate(&mut self, host: u32) {
+        self.discard(host, Discard::Container);
+    }
+
+    /// Kills all processes of a host, and discards so much of its files. Only a container can keep any.
+    pub fn discard(&mut self, host: u32, discard: Discard) {
         self.kill(host);
-        if !self.files_of(host).is_some_and(Files::remove_root) {
-            self.wipe(host);
+        let is_used = self.files_of(host).is_some_and(|files| files.remove_root(discard));
+        if (!is_used || discard != Discard::Container)
+            && let Some((place, _)) = self.places.remove(&host)
+            && !is_used
+        {
+            self.files.remove(&place);
         }
     }
 

@@ -78,7 +78,7 @@ impl Engine {
         for host in self.running.keys().copied().collect::<Vec<_>>() {
             let process = self.running.get_mut(&host).expect("it is running");
             let interface = process.has_network.then(|| Box::new(Interface::of_copy(&network, host)) as _);
-            let files = copy.files_of(host).expect("a running program has files").clone();
+            let files = copy.files_of(host).expect("a running program has files");
             let stepper = process.stepper.duplicate(purpose, files, interface)?;
             copy.running.insert(host, Process { stepper, notices: process.notices.clone(), ..*process });
         }

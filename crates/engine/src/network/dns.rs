@@ -70,6 +70,11 @@ impl Zone {
     }
 }
 
+/// The name for which a message asks.
+pub(super) fn name_in(query: &[u8]) -> Option<String> {
+    Some(Question::parse(query.get(12..)?)?.name)
+}
+
 impl<'a> Question<'a> {
     fn parse(body: &'a [u8]) -> Option<Self> {
         let (mut labels, mut end) = (Vec::new(), 0);

@@ -115,8 +115,12 @@ impl Network {
         Ok(Route { host: named.or_else(receiver).unwrap_or(host), source, destination })
     }
 
-    /// The route of a connection as its listener sees it, if the connection is to a forwarded port.
+    /// The route of a connection as its listener sees it, if the connection is to a forwarded port or takes
+    /// a detour.
     pub(super) fn forward(&self, host: u32, source: SocketAddr, dialled: SocketAddr) -> Option<Route> {
+        if let Some((host, address)) = self.detour(host, dialled.ip()) {
+            return Some(Route { host, source, destination: (address, dialled.port()).into() });
+        }
         let own = &self.hosts[&host];
         let &(host, destination) =
             own.forwarded_ports.get(&dialled.port()).filter(|_| LOCALHOST.contains(&dialled.ip()))?;

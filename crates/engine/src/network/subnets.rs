@@ -5,6 +5,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use ovid_agent::sorted::SortedMap;
+
 use super::dns::Zone;
 use super::{Host, Network};
 
@@ -27,9 +29,22 @@ impl Network {
         self.review_connections();
     }
 
+    /// For the hosts that are on all networks, each of these former addresses still leads to its host.
+    pub fn set_detours(&mut self, detours: SortedMap<Ipv4Addr, u32>) {
+        self.detours = detours;
+    }
+
+    /// The host to which a connection from `from` takes a detour, and its present address.
+    pub(super) fn detour(&self, from: u32, ip: IpAddr) -> Option<(u32, Ipv4Addr)> {
+        let IpAddr::V4(ip) = ip else { return None };
+        let &id = self.detours.get(&ip).filter(|_| self.hosts[&from].attachments.is_none())?;
+        Some((id, self.hosts[&id].address?))
+    }
+
     pub(crate) fn set_running(&mut self, host: u32, is_running: bool) {
         if let Some(host) = self.hosts.get_mut(&host) {
             host.is_running = is_running;
+            host.misses.retain(|_| !is_running);
         }
     }
 
@@ -76,6 +91,14 @@ impl Network {
                 }
             }
         }
+        for (&former, id) in self.detours.iter().filter(|_| asker.attachments.is_none()) {
+            let present = self.hosts[id].address;
+            let own = visible.iter().filter(|it| Some(it.address) == present);
+            let names: Vec<_> = own.flat_map(|it| &it.names).collect();
+            for entry in entries.iter_mut().filter(|it| Some(it.1) == present && names.contains(&&it.0)) {
+                entry.1 = former;
+            }
+        }
         let is_free = |name| !visible.iter().any(|it| it.names.contains(name));
         entries.extend(general.0.iter().filter(|(name, _)| is_free(name)).cloned());
         Some(Zone(entries))
@@ -90,7 +113,7 @@ impl Host {
         }
     }
 
-    fn is_on(&self, network: &str) -> bool {
+    pub(super) fn is_on(&self, network: &str) -> bool {
         self.attachments.as_ref().is_none_or(|all| all.iter().any(|it| it.network == network))
     }
 }

@@ -260,6 +260,7 @@ impl Network {
         if destination == NAME_SERVER.into()
             && let Some(zone) = self.zone_of(host)
         {
+            self.note_query(host, &datagram.bytes);
             let turn = crate::hash(&(self.seed, self.now.as_nanos(), source.port()));
             if let Some(bytes) = zone.respond(&datagram.bytes, turn) {
                 let route = Route { host, source: destination, destination: source };

@@ -145,7 +145,7 @@ impl<'a> Master<'a> {
     /// Tells the master whether the loss has taken anything, and whether it has spared anything.
     fn lose_power(&mut self, host: u32) {
         let has_taken = !self.engine.lose_power(host).is_empty();
-        if let Some(has_spared) = self.engine.files_of(host).and_then(crate::Files::has_spared) {
+        if let Some(has_spared) = self.engine.files_of(host).and_then(|files| files.has_spared()) {
             let value = [has_taken, has_spared];
             self.events.push(json!([micros(self.engine.now()), host, "power_loss", value]));
         }

@@ -54,6 +54,8 @@ fn ask_compose(settings: &Settings<'_>) -> anyhow::Result<String> {
     let files: Vec<_> = settings.files.iter().map(|path| path.to_string_lossy()).collect();
     let mut arguments: Vec<_> = files.iter().flat_map(|path| ["--file", path]).collect();
     arguments.extend(settings.profiles.iter().flatten().flat_map(|name| ["--profile", name]));
+    let env_files: Vec<_> = settings.env_files.iter().map(|path| path.to_string_lossy()).collect();
+    arguments.extend(env_files.iter().flat_map(|path| ["--env-file", path]));
     arguments.extend(["config", "--format", "json"]);
     let mut failures = String::new();
     for program in [&["docker", "compose"][..], &["docker-compose"], &["podman", "compose"]] {

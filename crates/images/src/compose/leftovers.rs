@@ -1,43 +1,69 @@
 //! Tells the user about the keys that nothing has read. One that is not listed here stops the test, so a key
 //! of a later Compose cannot go unnoticed.
 
-use anyhow::ensure;
+use anyhow::bail;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::listed;
 use serde_json::Value;
 
-/// For each key, the services and other entries that have it, with their values.
-type Uses = SortedMap<String, SortedSet<String>>;
+/// For each key, the services and other entries that have it, each with its value in brackets.
+type Uses = SortedMap<String, SortedSet<(String, String)>>;
 
-pub(super) fn report(document: &Value, ignored: &[&str]) -> anyhow::Result<()> {
+/// `failures` are the services that could not be read. One message names all that must be left out.
+pub(super) fn report(
+    document: &Value,
+    ignored: &[&str],
+    failures: Vec<(String, anyhow::Error)>,
+) -> anyhow::Result<()> {
     let mut uses = Uses::new();
     for (section, value) in document.as_object().into_iter().flatten().filter(|it| !it.0.starts_with("x-")) {
         match value.as_object() {
+            Some(entries) if section == "services" => {
+                entries.iter().for_each(|(name, entry)| collect("", entry, name, &mut uses));
+            }
             Some(entries) => {
                 for (name, entry) in entries {
-                    collect(if section == "services" { "" } else { section }, entry, name, &mut uses);
+                    collect(section, entry, &format!("{section}.{name}"), &mut uses);
                 }
             }
             None => collect(section, value, "the project", &mut uses),
         }
     }
     uses.retain(|key, _| !ignored.iter().any(|it| key == it || key.starts_with(&format!("{it}."))));
-    let describe = |(key, owners): (&String, &SortedSet<String>)| format!("`{key}` of {}", listed(owners));
     for (keys, why) in WITHOUT_EFFECT {
-        let found: Vec<_> = uses.iter().filter(|(key, _)| has(keys, key)).map(describe).collect();
+        let found = uses.iter().filter(|(key, _)| has(keys, key));
+        let found: Vec<_> =
+            found.map(|(key, all)| format!("`{key}` of {}", listed(all.iter().map(|it| &it.0)))).collect();
         if !found.is_empty() {
             super::note(&format!("{why}, so this has no effect: {}.", found.join("; ")));
         }
         uses.retain(|key, _| !has(keys, key));
     }
-    ensure!(
-        uses.is_empty(),
-        "ovid does not support these keys:\n  {}\nTo run without them, add ignore = {:?}. To leave out a \
-         whole service, list it in `omit`.",
-        uses.iter().map(describe).collect::<Vec<_>>().join("\n  "),
-        uses.keys().collect::<Vec<_>>()
-    );
-    Ok(())
+    let mut refusals = SortedMap::<_, Vec<_>>::new();
+    for (key, (owner, value)) in uses.iter().flat_map(|(key, all)| all.iter().map(move |it| (key, it))) {
+        refusals.entry(owner.clone()).or_default().push(format!("`{key}`{value}"));
+    }
+    let mut lines: SortedMap<_, _> = refusals
+        .into_iter()
+        .map(|(owner, keys)| (owner, format!("ovid does not support {}", listed(keys))))
+        .collect();
+    lines
+        .extend(failures.into_iter().map(|(name, error)| (name, format!("{error:#}").replace('\n', "\n  "))));
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let services: Vec<_> = lines.keys().filter(|&name| document["services"].get(name).is_some()).collect();
+    let mut text: Vec<_> = lines.iter().map(|(owner, why)| format!("  {owner}: {why}")).collect();
+    if !services.is_empty() {
+        let flag = services.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(",");
+        text.push(format!(
+            "To test the rest, pass --omit {flag}, or add omit = {services:?} to the system file."
+        ));
+    }
+    if !uses.is_empty() {
+        text.push(format!("To run without those keys, add ignore = {:?}.", uses.keys().collect::<Vec<_>>()));
+    }
+    bail!("a part of the project cannot run:\n{}", text.join("\n"))
 }
 
 fn collect(key: &str, value: &Value, owner: &str, uses: &mut Uses) {
@@ -53,10 +79,10 @@ fn collect(key: &str, value: &Value, owner: &str, uses: &mut Uses) {
             }
             return;
         }
-        Value::String(text) if !is_noted => format!("{owner} ({text})"),
-        _ => owner.to_owned(),
+        Value::String(text) if !is_noted => format!(" ({text})"),
+        _ => String::new(),
     };
-    uses.entry(key.to_owned()).or_default().insert(text);
+    uses.entry(key.to_owned()).or_default().insert((owner.to_owned(), text));
 }
 
 fn has(keys: &str, key: &str) -> bool {
@@ -77,14 +103,17 @@ const WITHOUT_EFFECT: [(&str, &str); 6] = [
     ),
     (
         "deploy.resources mem_limit mem_reservation mem_swappiness memswap_limit oom_kill_disable \
-         oom_score_adj pids_limit shm_size ulimits blkio_config storage_opt volumes.tmpfs.size tmpfs_options",
+         oom_score_adj sysctls cgroup_parent pids_limit shm_size ulimits blkio_config storage_opt volumes.tmpfs.size tmpfs_options",
         "A service has only the limits of the system file",
     ),
     ("tty stdin_open", "A service has neither a terminal nor input"),
-    ("dns dns_opt dns_search external_links networks.external", "Nothing outside the project can be reached"),
+    (
+        "dns dns_opt dns_search external_links networks.external host-gateway",
+        "Nothing outside the project can be reached",
+    ),
     (
         "networks.enable_ipv6 ipv6_address mac_address networks.driver_opts",
         "A network is a plain bridge for IPv4",
     ),
-    ("volumes.external", "Every volume is new"),
+    ("volumes.external volumes.driver_opts", "Every volume is new"),
 ];

@@ -1,11 +1,11 @@
 //! Volumes, binds, folders in memory, secrets and configs.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
-use ovid_agent::sorted::{SortedMap, SortedSet};
-use ovid_agent::text::listed;
-use ovid_engine::{MountSource, RootMount};
+use ovid_agent::sorted::SortedMap;
+use ovid_engine::{MountSource, RootMount, Share};
 
 use super::Service;
 use super::fields::Fields;
@@ -15,8 +15,10 @@ use crate::container::{Bind, Container};
 pub(super) struct Storage {
     /// By their section and their name.
     contents: SortedMap<(&'static str, String), Content>,
-    /// The services that mount each named volume, and whether they may write to it.
-    users: SortedMap<String, Vec<(String, bool)>>,
+    /// The machine's folders for which some named volumes stand.
+    folders: SortedMap<String, PathBuf>,
+    /// The `volumes_from` of each service.
+    borrowings: SortedMap<String, Vec<String>>,
 }
 
 /// That of a secret or a config.
@@ -29,7 +31,16 @@ enum Content {
 impl Storage {
     pub(super) fn read(top: &mut Fields<'_>) -> anyhow::Result<Self> {
         let mut storage = Self::default();
-        for (_, mut volume) in top.entries("volumes")? {
+        for (name, mut volume) in top.entries("volumes")? {
+            let options = volume.find("driver_opts.o").and_then(|it| it.as_str()).unwrap_or_default();
+            if options.split(',').any(|it| it == "bind") {
+                let folder: PathBuf = volume.require("driver_opts.device")?;
+                if is_of_machine(&folder) {
+                    volume.leave("device", folder.display().to_string());
+                }
+                volume.take::<serde_json::Value>("driver_opts")?;
+                storage.folders.insert(name, folder);
+            }
             if let Some(driver) = volume.word("driver")?.filter(|it| it != "local") {
                 volume.leave("driver", driver);
             }
@@ -52,8 +63,9 @@ impl Storage {
         container: &mut Container,
     ) -> anyhow::Result<()> {
         for mut volume in fields.list("volumes")? {
-            self.mount_volume(service, &mut volume, container)?;
+            self.mount_volume(&mut volume, container)?;
         }
+        self.borrowings.insert(service.to_owned(), fields.or_default("volumes_from")?);
         for entry in fields.or_default::<Vec<String>>("tmpfs")? {
             let (mount, has_limits) =
                 tmpfs(&entry, container).with_context(|| format!("cannot read the tmpfs `{entry}`"))?;
@@ -70,50 +82,42 @@ impl Storage {
         Ok(())
     }
 
-    /// Each host has its own disk, so none sees what another writes.
-    pub(super) fn check_sharing(&self, services: &[Service], ignored: &[&str]) -> anyhow::Result<()> {
-        if ignored.contains(&SHARING) {
-            return Ok(());
+    /// Call this with all containers, in the order in which Compose creates them.
+    pub(super) fn finish(&self, services: &mut [&mut Service]) -> anyhow::Result<()> {
+        for place in 0..services.len() {
+            for entry in self.borrowings.get(&services[place].name).into_iter().flatten() {
+                let (name, mode) = entry.split_once(':').unwrap_or((entry, ""));
+                let lender = services.iter_mut().find(|it| it.name == name);
+                let lender = lender
+                    .with_context(|| format!("`volumes_from` names {entry}, which is no active service"))?;
+                let (mounts, binds) = lend(lender);
+                borrow(Arc::make_mut(&mut services[place].container), mounts, binds, mode == "ro");
+            }
         }
-        for (volume, users) in &self.users {
-            let mounting = services.iter().filter(|it| users.iter().any(|(name, _)| *name == it.name));
-            let names: Vec<_> = mounting.map(|it| &it.container_name).collect();
-            ensure!(
-                names.len() < 2 || !users.iter().any(|&(_, writes)| writes),
-                "{} share the volume {volume}, but each host has its own disk. To give each a volume of its \
-                 own, add ignore = [\"{SHARING}\"]",
-                listed(names)
-            );
+        // Docker fills a volume from the image of each new container, as long as the volume is empty.
+        let mut images = SortedMap::new();
+        for container in services.iter().map(|it| &it.container) {
+            for mount in &container.root.mounts {
+                if let MountSource::Shared(Share { name, image: Some(image), .. }) = &mount.source
+                    && images.get(name).is_none_or(|&(_, is_empty)| is_empty)
+                {
+                    images
+                        .insert(name.clone(), (image.clone(), container.image.list(&mount.path).is_empty()));
+                }
+            }
         }
-        let binds = || {
-            services.iter().flat_map(|it| it.container.binds.iter().map(|bind| (&it.container_name, bind)))
-        };
-        let is_shared = |(own, bind): &(&String, &Bind)| {
-            !bind.is_read_only
-                && binds().any(|(other, it)| {
-                    other != *own
-                        && (it.source.starts_with(&bind.source) || bind.source.starts_with(&it.source))
-                })
-        };
-        let shared: SortedSet<_> =
-            binds().filter(is_shared).map(|(_, it)| it.source.to_string_lossy()).collect();
-        if !shared.is_empty() {
-            super::note(&format!(
-                "Several containers mount {}, but none sees what another writes there.",
-                listed(shared)
-            ));
+        for mount in services.iter_mut().flat_map(|it| &mut Arc::make_mut(&mut it.container).root.mounts) {
+            if let MountSource::Shared(share) = &mut mount.source {
+                share.image = images.get(&share.name).map(|(image, _)| image.clone());
+            }
         }
         Ok(())
     }
 
-    fn mount_volume(
-        &mut self,
-        service: &str,
-        fields: &mut Fields<'_>,
-        container: &mut Container,
-    ) -> anyhow::Result<()> {
+    fn mount_volume(&self, fields: &mut Fields<'_>, container: &mut Container) -> anyhow::Result<()> {
         let target = Path::new("/").join(fields.require::<PathBuf>("target")?);
         let is_read_only = fields.or_default("read_only")?;
+        let is_filled = !fields.or_default::<bool>("volume.nocopy")?;
         let source = match (fields.require::<String>("type")?.as_str(), fields.word("source")?) {
             ("bind", Some(source)) => {
                 // Earlier versions leave out `false`, and later ones `true`.
@@ -127,8 +131,22 @@ impl Storage {
                 return Ok(());
             }
             ("volume", Some(name)) => {
-                self.users.entry(name.clone()).or_default().push((service.to_owned(), !is_read_only));
-                MountSource::Volume(name)
+                let part = fields.or_default::<PathBuf>("volume.subpath")?;
+                ensure!(
+                    part.components().all(|it| matches!(it, Component::Normal(_))),
+                    "the `subpath` {} leaves its volume",
+                    part.display()
+                );
+                if let Some(folder) = self.folders.get(&name) {
+                    let source = folder.iter().chain(&part).collect();
+                    container.binds.push(Bind { source, target, is_read_only, must_exist: false });
+                    return Ok(());
+                }
+                let image =
+                    container.image.part(&target).filter(|_| is_filled && part.as_os_str().is_empty());
+                let mut share = Share::new(name, image);
+                share.part = part;
+                MountSource::Shared(share)
             }
             ("volume", None) => MountSource::Volume(target.display().to_string()),
             ("tmpfs", _) => MountSource::Memory {
@@ -141,6 +159,7 @@ impl Storage {
         };
         let mut mount = RootMount::new(target, source);
         mount.is_read_only = is_read_only;
+        mount.is_executable = !matches!(mount.source, MountSource::Memory { .. });
         container.root.mounts.push(mount);
         Ok(())
     }
@@ -180,6 +199,33 @@ impl Storage {
     }
 }
 
+/// Gives names to the anonymous volumes of a service. Returns all its volumes, and its binds.
+fn lend(service: &mut Service) -> (Vec<RootMount>, Vec<Bind>) {
+    let container = Arc::make_mut(&mut service.container);
+    let implied: Vec<_> = container.image_volumes().filter(|it| !container.has_mount_at(&it.path)).collect();
+    container.root.mounts.extend(implied);
+    for mount in container.root.mounts.iter_mut().filter(|it| matches!(it.source, MountSource::Volume(_))) {
+        let name = format!("{}:{}", service.container_name, mount.path.display());
+        mount.source = MountSource::Shared(Share::new(name, container.image.part(&mount.path)));
+    }
+    let volumes = container.root.mounts.iter().filter(|it| matches!(it.source, MountSource::Shared(_)));
+    (volumes.cloned().collect(), container.binds.clone())
+}
+
+fn borrow(container: &mut Container, mounts: Vec<RootMount>, binds: Vec<Bind>, is_read_only: bool) {
+    for mut mount in mounts {
+        mount.is_read_only |= is_read_only;
+        if !container.has_mount_at(&mount.path) {
+            container.root.mounts.push(mount);
+        }
+    }
+    for bind in binds {
+        if !container.has_mount_at(&bind.target) {
+            container.binds.push(Bind { is_read_only: bind.is_read_only || is_read_only, ..bind });
+        }
+    }
+}
+
 /// Whether a bind is meant to reach the machine's kernel or one of its daemons.
 fn is_of_machine(source: &Path) -> bool {
     source == Path::new("/")
@@ -194,6 +240,7 @@ fn tmpfs(entry: &str, container: &Container) -> anyhow::Result<(RootMount, bool)
         Path::new("/").join(path),
         MountSource::Memory { mode: tmpfs_mode(path.as_ref(), container) },
     );
+    mount.is_executable = false;
     let mut has_others = false;
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
@@ -203,7 +250,8 @@ fn tmpfs(entry: &str, container: &Container) -> anyhow::Result<(RootMount, bool)
             ("uid", id) => mount.owner.0 = id.parse()?,
             ("gid", id) => mount.owner.1 = id.parse()?,
             ("ro", _) => mount.is_read_only = true,
-            ("" | "rw" | "exec", _) => {}
+            ("exec", _) => mount.is_executable = true,
+            ("" | "rw" | "noexec" | "nosuid" | "nodev", _) => {}
             _ => has_others = true,
         }
     }
@@ -217,4 +265,3 @@ fn tmpfs_mode(path: &Path, container: &Container) -> u32 {
 
 /// Each with the folder of its relative targets.
 const SECTIONS: [(&str, &str); 2] = [("secrets", "/run/secrets"), ("configs", "/")];
-const SHARING: &str = "shared-volumes";

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::net::Ipv4Addr;
 use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use ovid_agent::sorted::{SortedMap, SortedSet};
@@ -26,6 +27,8 @@ struct Network {
     name: String,
     /// The addresses that it hands out. It is empty until one is chosen.
     pool: Range<u32>,
+    /// The gateway and the length of the prefix, if the file has a subnet.
+    subnet: Option<(Ipv4Addr, u8)>,
     is_internal: bool,
 }
 
@@ -52,7 +55,12 @@ impl Networks {
             all.networks.insert(key.clone(), network.with_context(|| format!("the network {key}"))?);
         }
         for (key, name) in [("default", format!("{project}_default")), (BRIDGE, "bridge".to_owned())] {
-            all.networks.entry(key.to_owned()).or_insert(Network { name, pool: 0..0, is_internal: false });
+            all.networks.entry(key.to_owned()).or_insert(Network {
+                name,
+                pool: 0..0,
+                subnet: None,
+                is_internal: false,
+            });
         }
         let chosen: Vec<_> = all.networks.values().map(|it| it.pool.clone()).collect();
         let mut free = default_pools()
@@ -108,11 +116,9 @@ impl Networks {
         Ok(())
     }
 
-    /// Call this when all fixed addresses and ports are known.
-    pub(super) fn finish(mut self, services: &mut [Service]) -> anyhow::Result<()> {
-        let ranges = self.members.values().flat_map(|it| &it.ports).map(|(range, _)| range);
-        let fixed: SortedSet<_> = ranges.filter(|it| it.len() == 1).map(|it| *it.start()).collect();
-        let (mut used_ports, mut used_names) = (SortedSet::new(), SortedSet::new());
+    /// Call this with all containers, in the order in which Compose starts them.
+    pub(super) fn attach(&mut self, services: &mut [&mut Service]) -> anyhow::Result<()> {
+        let mut used_names = SortedSet::new();
         for service in services {
             let (member, name) = (&self.members[&service.name], &service.container_name);
             ensure!(used_names.insert(name.clone()), "two containers are named {name}");
@@ -137,8 +143,23 @@ impl Networks {
                     names.extend(self.links.iter().filter(|it| it.0 == service.name).map(|it| it.1.clone()));
                 }
                 service.networks.push(Attachment { network: network.name.clone(), address, names });
+                service.fixed_addresses.extend(endpoint.address);
             }
-            for (range, inner) in &member.ports {
+            let first = member.endpoints.first().map(|it| &self.networks[&it.network]);
+            Arc::make_mut(&mut service.container).root.subnet =
+                first.map(|it| it.subnet.unwrap_or(subnet_of(&it.pool)));
+        }
+        Ok(())
+    }
+
+    /// Call this when all fixed ports are known.
+    pub(super) fn publish(&self, services: &mut [Service]) -> anyhow::Result<()> {
+        let ranges = self.members.values().flat_map(|it| &it.ports).map(|(range, _)| range);
+        let fixed: SortedSet<_> = ranges.filter(|it| it.len() == 1).map(|it| *it.start()).collect();
+        let mut used_ports = SortedSet::new();
+        for service in services {
+            let name = &service.container_name;
+            for (range, inner) in &self.members[&service.name].ports {
                 let mut allowed = range.clone().filter(|port| range.len() == 1 || !fixed.contains(port));
                 let outer = allowed.find(|&port| used_ports.insert(port));
                 let outer = outer.with_context(|| {
@@ -158,20 +179,24 @@ impl Networks {
                 driver.take();
             }
         }
-        let mut pool = 0..0;
+        let (mut pool, mut whole) = (0..0, None);
         for mut config in fields.list("ipam.config")? {
             let Some(subnet) = config.word("subnet")?.filter(|it| !it.contains(':')) else {
                 config.clear();
                 continue;
             };
+            let prefix_bits = subnet_of(&parse_subnet(&subnet)?).1;
             pool = parse_subnet(&config.word("ip_range")?.unwrap_or(subnet))?;
-            self.used_addresses.insert(config.take("gateway")?.unwrap_or(pool.start.into()));
+            let gateway = config.take("gateway")?.unwrap_or(pool.start.into());
+            whole = Some((gateway, prefix_bits));
+            self.used_addresses.insert(gateway);
             self.used_addresses
                 .extend(config.or_default::<SortedMap<String, Ipv4Addr>>("aux_addresses")?.values());
         }
         Ok(Network {
             name: fields.word("name")?.unwrap_or(name),
             pool,
+            subnet: whole,
             is_internal: fields.or_default("internal")?,
         })
     }
@@ -209,6 +234,11 @@ pub fn parse_subnet(text: &str) -> anyhow::Result<Range<u32>> {
     let parts = parts.filter(|&(first, bits)| is_usable(first) && (8..=30).contains(&bits));
     let (first, bits) = parts.with_context(|| format!("`{text}` is not a unicast subnet of 8 to 30 bits"))?;
     Ok(hosts(first, bits))
+}
+
+/// The gateway and the length of the prefix of a network that hands out all its addresses.
+pub fn subnet_of(pool: &Range<u32>) -> (Ipv4Addr, u8) {
+    (pool.start.into(), u8::try_from((pool.end - pool.start).leading_zeros()).expect("it is at most 32"))
 }
 
 /// The addresses of a subnet without its first and its last.

@@ -49,6 +49,7 @@ impl Reader<'_> {
                 container_name,
                 container: Arc::new(Container { hostname, ..container.clone() }),
                 networks: Vec::new(),
+                fixed_addresses: Vec::new(),
                 ports: Vec::new(),
                 exposes_ports,
                 dependencies: dependencies.clone(),
@@ -112,7 +113,8 @@ fn read_process(fields: &mut Fields<'_>, container: &mut Container) -> anyhow::R
         fields.or_default("extra_hosts")?
     };
     for entry in entries {
-        match entry.split_once(['=', ':']).filter(|(_, address)| *address != "host-gateway") {
+        match entry.split_once(['=', ':']) {
+            Some((name, "host-gateway")) => fields.leave("host-gateway", name),
             Some((name, address)) => container.extra_hosts.push((name.to_owned(), address.to_owned())),
             None => fields.leave("extra_hosts", entry),
         }

@@ -49,6 +49,11 @@ pub(super) fn folder() -> anyhow::Result<PathBuf> {
     created.and_then(|()| folder.canonicalize()).with_context(|| unwritable(&folder))
 }
 
+/// Unpacking shares this lock, and pruning takes it alone.
+pub(super) fn main_lock() -> anyhow::Result<File> {
+    create(&folder()?.join("main.lock"))
+}
+
 pub(super) fn create(path: &Path) -> anyhow::Result<File> {
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
     file.with_context(|| unwritable(path))
@@ -58,5 +63,9 @@ pub(super) fn unwritable(path: &Path) -> String {
     format!("cannot write {} (XDG_CACHE_HOME names another folder for the cache)", path.display())
 }
 
-/// A change to the layout, to [`Tree`](super::layers::Tree) or to [`Entry`] needs a new name here.
+/// The folder of the layers, and the files in that of an image.
+pub(super) const LAYERS: &str = "layers";
+pub(super) const TABLE: &str = "files.json";
+pub(super) const LAYER_NAMES: &str = "layers.txt";
+/// An incompatible change to the layout, to [`Tree`](super::layers::Tree) or to [`Entry`] needs a new name here.
 const FORMAT: &str = "v1";

@@ -69,6 +69,12 @@ struct Saved {
     layers: Option<Vec<String>>,
 }
 
+/// Docker 25.0.0 to 25.0.2 may write `null` for the list.
+#[derive(Deserialize)]
+struct Index {
+    manifests: Option<Vec<Descriptor>>,
+}
+
 #[derive(Deserialize)]
 struct Configuration {
     architecture: String,
@@ -111,7 +117,7 @@ pub(super) fn read(contents: &Contents, stem: &str) -> anyhow::Result<Vec<Entry>
         }
     }
     if contents.has(INDEX) {
-        for descriptor in document::<ImageIndex>(contents, INDEX, room)?.0.manifests() {
+        for descriptor in document::<Index>(contents, INDEX, room)?.0.manifests.iter().flatten() {
             entries.extend(follow(contents, descriptor, names(descriptor, stem), room)?);
         }
     }

@@ -3,21 +3,18 @@
 //! **Invariant.** The kernel never follows a link of an image. The tree is built in memory, with the contents
 //! in numbered files, and gets its real folders only when it is complete.
 
-use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{OpenOptionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use data_encoding::BASE64;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
-use tar::EntryType;
 
-use super::stream::{self, HEADER_BYTES_MAX, Hashing, Rationed};
+use super::layer::{Item, Layer};
 
 /// The files of an image by their relative paths. Each has its parent folder in the tree.
 #[derive(Debug)]
@@ -25,18 +22,21 @@ pub(super) struct Tree(SortedMap<OsString, Node>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Node {
-    kind: Kind,
+    pub(super) kind: Kind,
     pub(super) mode: u32,
     pub(super) user: u32,
     pub(super) group: u32,
     pub(super) modified_seconds: i64,
     /// The number of the highest layer that has it, or something in it.
     #[serde(skip)]
-    layer: usize,
+    pub(super) layer: usize,
+    /// How many further names it has in the image.
+    #[serde(skip)]
+    pub(super) other_links: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Kind {
+pub(super) enum Kind {
     Folder,
     /// The number and the length of its contents.
     File(u64, u64),
@@ -45,15 +45,12 @@ enum Kind {
 
 pub(super) struct Merger {
     tree: Tree,
-    /// The folder of the numbered files.
-    contents: PathBuf,
-    layer: usize,
+    /// Those with the numbered files of each layer so far.
+    folders: Vec<PathBuf>,
     /// The paths at which whiteouts have left only files of this layer.
     cleared: SortedSet<PathBuf>,
     /// What all layers have had so far.
     entries: u64,
-    bytes: u64,
-    bytes_max: u64,
 }
 
 /// The relative form of a path in an archive.
@@ -107,7 +104,18 @@ impl Tree {
         let row = |(path, node): (&str, Node)| {
             Some((OsStr::from_bytes(&BASE64.decode(path.as_bytes()).ok()?).to_owned(), node))
         };
-        serde_json::from_slice::<Vec<_>>(bytes).ok()?.into_iter().map(row).collect::<Option<_>>().map(Self)
+        let rows = serde_json::from_slice::<Vec<_>>(bytes).ok()?.into_iter().map(row);
+        let mut rows = rows.collect::<Option<Vec<_>>>()?;
+        let number = |node: &Node| if let Kind::File(number, _) = node.kind { Some(number) } else { None };
+        let mut numbers: Vec<_> = rows.iter().filter_map(|(_, node)| number(node)).collect();
+        numbers.sort_unstable();
+        for (_, node) in &mut rows {
+            let names = number(node).map_or(1, |own| {
+                numbers.partition_point(|&it| it <= own) - numbers.partition_point(|&it| it < own)
+            });
+            node.other_links = names as u64 - 1;
+        }
+        Some(Self(rows.into_iter().collect()))
     }
 
     /// Follows all links in a path as a process with this root would.
@@ -149,38 +157,24 @@ impl Tree {
 }
 
 impl Merger {
-    /// Creates the folder `contents`, and removes it at the end.
-    pub(super) fn new(contents: PathBuf, bytes_max: u64) -> io::Result<Self> {
-        fs::create_dir(&contents)?;
+    pub(super) fn new() -> Self {
         let tree = Tree([(OsString::new(), IMPLIED_FOLDER)].into());
-        Ok(Self { tree, contents, layer: 0, cleared: SortedSet::new(), entries: 0, bytes: 0, bytes_max })
+        Self { tree, folders: Vec::new(), cleared: SortedSet::new(), entries: 0 }
     }
 
-    /// Applies the next layer, which may be compressed.
-    pub(super) fn apply(&mut self, layer: impl Read, digest: &str) -> anyhow::Result<()> {
-        self.layer += 1;
+    /// Applies the next layer, whose contents are in `folder`.
+    pub(super) fn apply(&mut self, layer: Layer, folder: PathBuf) -> anyhow::Result<()> {
+        self.folders.push(folder);
         self.cleared.clear();
-        let room = Cell::new(HEADER_BYTES_MAX);
-        let source = Rationed { inner: stream::decompressed(layer)?, room: &room };
-        let mut tar = tar::Archive::new(Hashing::new(source));
-        for entry in tar.entries()? {
-            let mut entry = entry.context(DAMAGED)?;
-            let header_bytes = HEADER_BYTES_MAX - room.get();
+        for entry in layer.into_entries() {
             self.entries += 1;
-            self.bytes = self.bytes.saturating_add(entry.size()).saturating_add(header_bytes);
-            ensure!(self.bytes <= self.bytes_max, stream::too_large(self.bytes_max));
             ensure!(
                 self.entries.max(self.tree.0.len() as u64) <= ENTRIES_MAX,
                 "the image has more than {ENTRIES_MAX} files"
             );
-            room.set(entry.size());
-            let path = inside(&entry.path()?)?;
-            self.add(&path, &mut entry).with_context(|| format!("cannot unpack /{}", path.display()))?;
-            io::copy(&mut entry, &mut io::sink()).context(DAMAGED)?;
-            room.set(HEADER_BYTES_MAX);
+            let (path, item) = entry?;
+            self.add(&path, item).with_context(|| format!("cannot unpack /{}", path.display()))?;
         }
-        let found = format!("sha256:{}", tar.into_inner().finish().context(DAMAGED)?);
-        ensure!(found == digest, "{DAMAGED}: its digest is {found} instead of {digest}");
         Ok(())
     }
 
@@ -190,18 +184,20 @@ impl Merger {
             let real = root.join(path);
             let result = match &node.kind {
                 Kind::Folder => fs::create_dir(real),
-                Kind::File(number, _) => fs::hard_link(self.contents.join(number.to_string()), real),
+                Kind::File(number, _) => {
+                    let folder = &self.folders[usize::try_from(number / ENTRIES_MAX)?];
+                    fs::hard_link(folder.join((number % ENTRIES_MAX).to_string()), real)
+                }
                 Kind::Link(target) => symlink(target, real),
             };
             result.with_context(|| format!("cannot create /{} in {}", path.display(), root.display()))?;
         }
-        fs::remove_dir_all(&self.contents)?;
         Ok(self.tree)
     }
 
-    fn add(&mut self, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> anyhow::Result<()> {
+    fn add(&mut self, path: &Path, item: Item) -> anyhow::Result<()> {
         let Some(name) = path.file_name() else {
-            ensure!(entry.header().entry_type().is_dir(), "the root must be a folder");
+            ensure!(matches!(item, Item::Node(Node { kind: Kind::Folder, .. })), "the root must be a folder");
             return Ok(());
         };
         let folder = self.make_folder(path.parent().expect("it has a name"))?;
@@ -210,11 +206,13 @@ impl Merger {
             Some(b"" | b"." | b"..") => bail!("this whiteout names no file"),
             Some(hidden) => self.white_out(folder.join(OsStr::from_bytes(hidden))),
             None => {
-                let (path, node) = (folder.join(name), self.read_node(entry)?);
+                let (path, node) = (folder.join(name), self.node_of(item)?);
                 if node.as_ref().is_none_or(|node| node.kind != Kind::Folder) {
                     self.tree.remove(&path, usize::MAX);
                 }
-                self.tree.0.extend(node.map(|node| (path.into(), node)));
+                self.tree
+                    .0
+                    .extend(node.map(|node| (path.into(), Node { layer: self.folders.len(), ..node })));
             }
         }
         Ok(())
@@ -223,7 +221,7 @@ impl Merger {
     /// A repeated whiteout has no effect, and must not scan the layer's files again.
     fn white_out(&mut self, path: PathBuf) {
         if self.tree.get(&path).is_some() && !self.cleared.contains(&path) {
-            self.tree.remove(&path, self.layer);
+            self.tree.remove(&path, self.folders.len());
             self.cleared.insert(path);
         }
     }
@@ -234,53 +232,42 @@ impl Merger {
         for path in folder.ancestors() {
             let node = self.tree.0.entry(path.into()).or_insert(IMPLIED_FOLDER);
             ensure!(node.kind == Kind::Folder, "/{} is not a folder", path.display());
-            node.layer = self.layer;
+            node.layer = self.folders.len();
         }
         Ok(folder)
     }
 
-    /// Devices and pipes are left out.
-    fn read_node(&self, entry: &mut tar::Entry<'_, impl Read>) -> anyhow::Result<Option<Node>> {
-        let target = entry.link_name()?.unwrap_or_default().into_owned();
-        ensure!(target.as_os_str().len() <= PATH_BYTES_MAX, "its target is too long");
-        let kind = match entry.header().entry_type() {
-            EntryType::Directory => Kind::Folder,
-            EntryType::Symlink => Kind::Link(target.into()),
-            EntryType::Link => {
-                let target = inside(&target)?;
-                let folder = self.tree.resolve(target.parent().unwrap_or(&target))?;
+    fn node_of(&self, item: Item) -> anyhow::Result<Option<Node>> {
+        match item {
+            Item::Omitted => Ok(None),
+            Item::Node(mut node) => {
+                if let Kind::File(number, _) = &mut node.kind {
+                    *number += (self.folders.len() as u64 - 1) * ENTRIES_MAX;
+                }
+                Ok(Some(node))
+            }
+            Item::HardLink(target) => {
+                let target = Path::new(&target);
+                let folder = self.tree.resolve(target.parent().unwrap_or(target))?;
                 let first = self.tree.get(&folder.join(target.file_name().unwrap_or_default()));
                 let first = first.filter(|node| node.kind != Kind::Folder).with_context(|| {
                     format!("it is a hard link to /{}, which is no file of the image", target.display())
                 })?;
-                return Ok(Some(Node { layer: self.layer, ..first.clone() }));
+                Ok(Some(first.clone()))
             }
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                let path = self.contents.join(self.entries.to_string());
-                let mut file = File::options().write(true).create_new(true).mode(0o755).open(path)?;
-                Kind::File(self.entries, io::copy(entry, &mut file)?)
-            }
-            EntryType::Char | EntryType::Block | EntryType::Fifo | EntryType::XGlobalHeader => {
-                return Ok(None);
-            }
-            other => bail!("it has the unknown type {:?}", char::from(other.as_byte())),
-        };
-        // Some writers leave these fields empty in place of a zero.
-        let header = entry.header();
-        Ok(Some(Node {
-            kind,
-            mode: header.mode()? & 0o7777,
-            user: header.uid().unwrap_or(0).try_into().context("its owner is out of range")?,
-            group: header.gid().unwrap_or(0).try_into().context("its group is out of range")?,
-            modified_seconds: header.mtime().unwrap_or(0).cast_signed(),
-            layer: self.layer,
-        }))
+        }
     }
 }
 
-const IMPLIED_FOLDER: Node =
-    Node { kind: Kind::Folder, mode: 0o755, user: 0, group: 0, modified_seconds: 0, layer: 0 };
-const DAMAGED: &str = "it is damaged";
-const ENTRIES_MAX: u64 = 2_000_000;
-const PATH_BYTES_MAX: usize = 4095;
+const IMPLIED_FOLDER: Node = Node {
+    kind: Kind::Folder,
+    mode: 0o755,
+    user: 0,
+    group: 0,
+    modified_seconds: 0,
+    layer: 0,
+    other_links: 0,
+};
+pub(super) const ENTRIES_MAX: u64 = 2_000_000;
+pub(super) const PATH_BYTES_MAX: usize = 4095;
 const LINKS_MAX: u32 = 40;

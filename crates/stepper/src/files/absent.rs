@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::{FileAttributes, Mount, Root};
+use crate::{Discard, FileAttributes, Mount, Root};
 
 /// The files with which a host's folder would start.
 #[derive(Clone, Debug)]
@@ -118,7 +118,13 @@ impl Files {
     }
 
     /// Cannot be called.
-    pub fn remove_root(&self) -> bool {
+    pub fn remove_root(&self, _: Discard) -> bool {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    #[must_use]
+    pub fn of_tree(&self, _: u32) -> Self {
         match self.0 {}
     }
 

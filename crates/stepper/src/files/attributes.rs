@@ -2,7 +2,7 @@
 
 use libc::{ENODATA, IN_ATTRIB, S_ISGID, S_ISVTX, XATTR_CREATE, XATTR_REPLACE};
 
-use super::inode::{Attributes, Caller, Kind, READ, WRITE};
+use super::inode::{Attributes, Caller, EXECUTE, Kind, READ, WRITE};
 use super::journal::{Undo, What};
 use super::{FileSystem, Ino, PAGE};
 use crate::capabilities::{CHOWN, SETFCAP, SYS_ADMIN};
@@ -47,7 +47,12 @@ impl FileSystem {
         if wanted & WRITE != 0 && matches!(file.kind, Kind::Regular | Kind::Folder | Kind::Link) {
             self.check_writable(caller, inode)?;
         }
-        if file.attributes.permit(caller, file.kind, wanted) { Ok(()) } else { Err(Errno::ACCES) }
+        let is_barred = wanted & EXECUTE != 0 && file.kind == Kind::Regular && !self.may_execute(inode);
+        if !is_barred && file.attributes.permit(caller, file.kind, wanted) {
+            Ok(())
+        } else {
+            Err(Errno::ACCES)
+        }
     }
 
     pub(crate) fn device(&self, inode: Ino) -> (u32, u32) {
@@ -58,11 +63,12 @@ impl FileSystem {
         let length = self.length(inode)?;
         let folders = self.or_trouble(self.inode(inode).entries.folder_count())?;
         let file = self.inode(inode);
+        let names = file.names.len() as u64 + u64::from(file.storage == Some(inode));
         let (links, pages) = match file.kind {
             Kind::Folder => (if self.is_deleted(inode) { 0 } else { 2 + folders }, 1),
             // Writes through a mapping are not known yet, and `tar` takes a file without blocks for empty.
-            _ if self.mapped.contains(&inode) => (file.names.len() as u64, length.div_ceil(PAGE)),
-            _ => (file.names.len() as u64 + file.links_in_image(), file.allocated.count()),
+            _ if self.mapped.contains(&inode) => (names, length.div_ceil(PAGE)),
+            _ => (names + file.links_in_image(), file.allocated.count()),
         };
         let attributes = file.attributes.clone();
         Ok(Status {

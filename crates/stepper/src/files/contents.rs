@@ -117,7 +117,7 @@ impl FileSystem {
             if self.inode_of(&path).is_some_and(|other| other != inode) {
                 return self.own_path(inode);
             }
-            self.lent.insert(path.clone(), inode);
+            self.lent.entry(self.viewer).or_default().insert(path.clone(), inode);
         }
         Ok(path)
     }

@@ -8,6 +8,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use ovid_sorted::{SortedMap, SortedSet};
+
 use super::inode::{Content, Kind, Source};
 use super::{FileSystem, Ino, sparse, store};
 
@@ -48,10 +50,11 @@ impl FileSystem {
     /// What the host has created or changed below a folder, with relative paths. A folder precedes its files.
     pub(super) fn changes(&self, folder: Ino) -> Vec<(PathBuf, Ino)> {
         let (mut changes, mut unvisited) = (Vec::new(), vec![(PathBuf::new(), folder)]);
+        // Several mounts can show one folder.
+        let mut seen = SortedSet::from([folder]);
         while let Some((path, folder)) = unvisited.pop() {
-            for (_, name, inode) in self.inode(folder).entries.starting_at(0) {
-                let path = path.join(OsStr::from_bytes(name));
-                if self.kind(inode) == Kind::Folder {
+            for (path, inode) in self.children(&path, folder) {
+                if self.kind(inode) == Kind::Folder && seen.insert(inode) {
                     unvisited.push((path.clone(), inode));
                 }
                 if self.inode(inode).version > 0 {
@@ -71,6 +74,7 @@ impl FileSystem {
         mut bytes_max: u64,
     ) -> Option<Vec<(PathBuf, Ino)>> {
         let (mut all, mut unvisited) = (Vec::new(), vec![(PathBuf::new(), folder)]);
+        let mut seen = SortedSet::from([folder]);
         while let Some((path, folder)) = unvisited.pop() {
             let unseen = self.inode(folder).entries.rest_of_image().map_or(0, |rest| rest.len() as u64);
             if unseen > count_max {
@@ -78,10 +82,7 @@ impl FileSystem {
             } else if self.adopt_all(folder).is_err() {
                 self.take_trouble();
             }
-            let entries = self.inode(folder).entries.starting_at(0);
-            let entries: Vec<_> =
-                entries.map(|(_, name, it)| (path.join(OsStr::from_bytes(name)), it)).collect();
-            for (path, inode) in entries {
+            for (path, inode) in self.children(&path, folder) {
                 if self.inode(inode).version == 0 {
                     count_max = count_max.checked_sub(1)?;
                     bytes_max = bytes_max.checked_sub(self.length(inode).unwrap_or(0))?;
@@ -90,7 +91,7 @@ impl FileSystem {
                         continue;
                     }
                 }
-                if self.kind(inode) == Kind::Folder {
+                if self.kind(inode) == Kind::Folder && seen.insert(inode) {
                     unvisited.push((path.clone(), inode));
                 }
                 all.push((path, inode));
@@ -102,7 +103,7 @@ impl FileSystem {
     /// Writes such a list of files into a real folder, without pipes and sockets.
     pub(super) fn export(&mut self, files: Vec<(PathBuf, Ino)>, to: &Path) -> io::Result<()> {
         fs::create_dir_all(to)?;
-        let mut exported = ovid_sorted::SortedMap::new();
+        let mut exported = SortedMap::new();
         for (path, inode) in files {
             let path = to.join(path);
             let written =
@@ -118,6 +119,12 @@ impl FileSystem {
             }
         }
         Ok(())
+    }
+
+    /// The entries of a folder that have an inode, each with its path.
+    fn children(&self, path: &Path, folder: Ino) -> Vec<(PathBuf, Ino)> {
+        let entries = self.inode(folder).entries.starting_at(0);
+        entries.map(|(_, name, inode)| (path.join(OsStr::from_bytes(name)), self.covering(inode))).collect()
     }
 
     fn export_file(&mut self, inode: Ino, path: &Path) -> io::Result<()> {

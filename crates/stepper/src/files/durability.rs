@@ -239,15 +239,21 @@ impl FileSystem {
     }
 
     /// Undoes some or all of the changes that are not durable, and describes them. If several hosts share the
-    /// files, the changes of the programs that still run stay.
+    /// files, the changes of the programs that still run stay, and so does all that a running container has
+    /// mounted: it may have read those changes.
     pub(super) fn lose_power(&mut self, random: &Random) -> io::Result<Vec<String>> {
         // Losing it would be the same as a crash just before the write, which needs no power loss.
         if self.disk.model == PowerLoss::InOrder && self.disk.lone_write.is_some_and(|it| it.is_syncing) {
             self.assume_durable();
         }
         let is_total = self.disk.model == PowerLoss::Total;
+        let (exposed, orphans) =
+            (self.storages_without(|tree| self.orphans.is_in_use(tree)), self.orphans.clone());
+        let stays = |program: u64, storage: Option<Ino>| {
+            orphans.is_running(program) || storage.is_some_and(|it| !exposed.contains(&it))
+        };
         let journal = &mut self.disk.journal;
-        journal.commit(journal.end_of(|program| self.orphans.is_running(program)));
+        journal.commit(journal.end_of(|it| stays(it.program, it.storage)));
         let position = match random.below(4) {
             _ if is_total => journal.committed(),
             0 => journal.end(),
@@ -262,7 +268,8 @@ impl FileSystem {
             self.undo(undo)?;
         }
         let mut losses = Vec::new();
-        let stopped = self.disk.caches.iter().filter(|(_, it)| !self.orphans.is_running(it.program));
+        let stopped =
+            self.disk.caches.iter().filter(|&(&inode, it)| !stays(it.program, self.inode(inode).storage));
         for inode in stopped.map(|(&inode, _)| inode).collect::<Vec<_>>() {
             let cached = self.disk.take_cache(inode).expect("it has just been listed");
             if self.is_deleted(inode) {
@@ -312,7 +319,8 @@ impl FileSystem {
             What::Length(_) => true,
             _ => false,
         };
-        self.disk.journal.push(Transaction { what, undo, at_ns: self.disk.now_ns, program: caller.program });
+        let (program, storage) = (caller.program, self.inode(inodes[0]).storage);
+        self.disk.journal.push(Transaction { what, undo, at_ns: self.disk.now_ns, program, storage });
         let position = self.disk.journal.end();
         for &inode in inodes {
             self.inode_mut(inode).sync_position = position;

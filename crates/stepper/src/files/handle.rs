@@ -17,19 +17,26 @@ use super::{FileSystem, Image, Ino, Trouble};
 use crate::channels::Channels;
 use crate::errno::Errno;
 use crate::shared::random::Random;
-use crate::{Mount, Root};
+use crate::{Discard, Mount, Root};
 
 /// The files of a host. They outlive its programs, and clones refer to the same files.
 #[derive(Clone)]
 pub struct Files {
     table: Rc<RefCell<FileSystem>>,
     channels: Rc<RefCell<Channels>>,
+    tree: u32,
 }
 
 impl Files {
     /// Keeps the contents of changed files in a new folder inside `temporary`, which it deletes when dropped.
     pub fn new(temporary: &Path) -> io::Result<Self> {
-        FileSystem::new(temporary).map(|table| Self::of(table, Channels::default()))
+        FileSystem::new(temporary).map(|table| Self::of(table, Channels::default(), 0))
+    }
+
+    /// The same files as the container with this [`Root::tree`] sees them.
+    #[must_use]
+    pub fn of_tree(&self, tree: u32) -> Self {
+        Self { tree, ..self.clone() }
     }
 
     /// Adds the folders of those mounts that belong to the host, unless they are known.
@@ -47,12 +54,12 @@ impl Files {
         self.with(|_| Ok(())).and(mounted)
     }
 
-    /// Discards a container's changes, except those to its volumes and to its copies of the machine's files.
-    /// No program may be running. Returns whether the host is a container that has such mounts.
-    pub fn remove_root(&self) -> bool {
+    /// Discards a container's changes, and perhaps its volumes. Nothing happens while a program uses it.
+    /// Returns whether anything is left of it or of other containers.
+    pub fn remove_root(&self, discard: Discard) -> bool {
         let mut table = self.table();
-        if table.has_root() {
-            table.remove_root();
+        if table.has_root() && !table.orphans.is_in_use(self.tree) {
+            table.remove_root(discard);
         }
         table.has_root()
     }
@@ -94,7 +101,7 @@ impl Files {
             let entry = make_way(table, path)?;
             let inode = match entry.inode {
                 // A mounted file cannot be replaced.
-                Some(inode) if table.mounts.contains_key(&inode) && table.kind(inode) == Kind::Regular => {
+                Some(inode) if table.entrance_of(inode).is_some() && table.kind(inode) == Kind::Regular => {
                     table.set_length(&table.operator(), inode, 0)?;
                     inode
                 }
@@ -139,11 +146,16 @@ impl Files {
         })
     }
 
-    /// The regular files below a folder that the host has created or changed.
+    /// The regular files below a folder that the host has created or changed, and that no other container
+    /// has mounted.
     pub fn changed_files(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         self.with(|table| {
             let changes = table.find(folder).map(|folder| table.changes(folder))?;
-            let regular = changes.into_iter().filter(|&(_, inode)| table.kind(inode) == Kind::Regular);
+            let own = table.storages_without(|_| true);
+            let regular = changes.into_iter().filter(|&(_, inode)| {
+                table.kind(inode) == Kind::Regular
+                    && table.inode(inode).storage.is_none_or(|it| own.contains(&it))
+            });
             Ok(regular.map(|(path, _)| folder.join(path)).collect())
         })
     }
@@ -204,12 +216,12 @@ impl Files {
     /// A copy for a snapshot, which must not be changed. Its size is subtracted from `room_bytes`, and the
     /// error is `QuotaExceeded` if that is not enough.
     pub fn save(&self, room_bytes: &mut u64) -> io::Result<Self> {
-        self.table().save(room_bytes).map(|table| Self::of(table, self.channels().clone()))
+        self.table().save(room_bytes).map(|table| Self::of(table, self.channels().clone(), self.tree))
     }
 
     /// A copy of such a copy.
     pub fn restore(&self) -> io::Result<Self> {
-        self.table().restore().map(|table| Self::of(table, self.channels().clone()))
+        self.table().restore().map(|table| Self::of(table, self.channels().clone(), self.tree))
     }
 
     /// Whether the other programs need a step, because one that was killed has closed pipes or Unix sockets.
@@ -218,15 +230,17 @@ impl Files {
     }
 
     pub(crate) fn table(&self) -> RefMut<'_, FileSystem> {
-        self.table.borrow_mut()
+        let mut table = self.table.borrow_mut();
+        table.viewer = self.tree;
+        table
     }
 
     pub(crate) fn channels(&self) -> RefMut<'_, Channels> {
         self.channels.borrow_mut()
     }
 
-    fn of(table: FileSystem, channels: Channels) -> Self {
-        Self { table: Rc::new(RefCell::new(table)), channels: Rc::new(RefCell::new(channels)) }
+    fn of(table: FileSystem, channels: Channels, tree: u32) -> Self {
+        Self { table: Rc::new(RefCell::new(table)), channels: Rc::new(RefCell::new(channels)), tree }
     }
 
     /// Runs an operation of the table, and gives its error the real cause.

@@ -279,7 +279,7 @@ impl Node {
             let given = self.path.strip_prefix(&self.origin.folder).ok().and_then(table);
             let given = given.unwrap_or(FileAttributes::new(0o755, 0, 0, 0));
             facts.literal_mode = if target.is_some() { 0o777 } else { given.mode & 0o7777 };
-            facts.other_links = metadata.nlink().saturating_sub(1);
+            facts.other_links = given.other_links;
             facts.owner = Some((given.user, given.group));
             facts.modified_ns = i128::from(given.modified_seconds) * 1_000_000_000;
             facts.target.clone_from(&facts.literal_target);

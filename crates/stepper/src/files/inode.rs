@@ -25,8 +25,10 @@ pub(super) struct Inode {
     pub(super) other_links: u64,
     /// Whether it has never had a name, and may get one.
     pub(super) is_linkable: bool,
-    /// In a container, the top of its mount.
-    pub(super) mount: Option<Ino>,
+    /// In a container, the first inode of its storage.
+    pub(super) storage: Option<Ino>,
+    /// In a container, the user and the group of its entries in an image that names none.
+    pub(super) implied_owner: Option<(u32, u32)>,
     /// Whether it is in /dev/shm or in another tmpfs.
     pub(super) is_in_memory: bool,
     /// Empty unless it is a folder.
@@ -116,7 +118,8 @@ impl Inode {
             place: None,
             other_links: 0,
             is_linkable: false,
-            mount: None,
+            storage: None,
+            implied_owner: None,
             is_in_memory: false,
             entries: Entries::default(),
             target: None,
@@ -141,7 +144,7 @@ impl Inode {
         } else if let Some(owner) = facts.owner {
             (attributes.user, attributes.group) = owner;
         }
-        let mut inode = Self::new(Kind::Regular, attributes);
+        let mut inode = Self { implied_owner: owner, ..Self::new(Kind::Regular, attributes) };
         if node.is_folder() {
             inode.kind = Kind::Folder;
             inode.entries = Entries::of_image(Arc::clone(node));
@@ -161,8 +164,8 @@ impl Inode {
         if self.version == 0 { self.other_links } else { 0 }
     }
 
-    pub(super) fn join_mount_of(&mut self, folder: &Self) {
-        self.mount = folder.mount;
+    pub(super) fn join_storage_of(&mut self, folder: &Self) {
+        self.storage = folder.storage;
         self.is_in_memory = folder.is_in_memory;
     }
 

@@ -24,6 +24,8 @@ pub(super) struct Transaction {
     pub(super) undo: Vec<Undo>,
     pub(super) at_ns: u64,
     pub(super) program: u64,
+    /// In a container, that of its files.
+    pub(super) storage: Option<Ino>,
 }
 
 /// Describes a transaction to the user who has lost it.
@@ -80,9 +82,9 @@ impl Journal {
         self.commit(self.end());
     }
 
-    /// The position after the last transaction of the programs that `selects`.
-    pub(super) fn end_of(&self, selects: impl Fn(u64) -> bool) -> u64 {
-        let last = self.pending.iter().rposition(|transaction| selects(transaction.program));
+    /// The position after the last transaction that is selected.
+    pub(super) fn end_of(&self, selects: impl Fn(&Transaction) -> bool) -> u64 {
+        let last = self.pending.iter().rposition(selects);
         self.committed + last.map_or(0, |place| place as u64 + 1)
     }
 

@@ -1,66 +1,74 @@
-//! The tree of a host that has a [`Root`]. Its nominal paths are those that its programs use.
+//! Builds and discards the [tree](super::tree) of a host that has a [`Root`]. Its nominal paths are those
+//! that its programs use.
 //!
-//! The top of a mount is an entry of its folder like any other, and each inode knows the top of its mount.
-//! Building the tree is no change, so neither a power loss nor the results of a run see it.
+//! The files behind a mount are a *storage*, and each inode knows the first one of its storage. Building the
+//! tree is no change, so neither a power loss nor the results of a run see it.
 
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::rc::Rc;
 
-use ovid_sorted::SortedSet;
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::inode::{Attributes, Caller, Inode, Kind};
 use super::names::Entry;
+use super::tree::{Mount, Tree};
 use super::{FileSystem, Image, Ino, PAGE, SYMBOLIC_LINKS_MAX, store};
 use crate::errno::Errno;
-use crate::{MountSource, Root, RootMount};
+use crate::{Discard, MountSource, Root, RootMount};
 
-/// A line in the host's table of mounts.
-pub(crate) struct MountInfo {
-    pub(crate) path: PathBuf,
-    pub(crate) device: (u32, u32),
-    pub(crate) is_read_only: bool,
+#[derive(Clone)]
+pub(super) struct Storage {
+    /// The mount that has created it.
+    pub(super) origin: Rc<RootMount>,
+    /// The trees that have mounted it and have not given it up.
+    users: SortedSet<u32>,
 }
 
 impl FileSystem {
     pub(crate) fn has_root(&self) -> bool {
-        !self.mounts.is_empty()
+        !self.storages.is_empty()
     }
 
     /// Builds the tree, unless there is one.
     pub(super) fn mount_root(&mut self, root: &Root) -> io::Result<()> {
-        if !self.roots.is_empty() {
-            assert!(self.has_root(), "a host has either a root or folders of its own");
+        assert_eq!(root.tree, self.viewer, "each tree has its own handle");
+        assert!(self.roots.is_empty() || self.has_root(), "a host has either a root or folders of its own");
+        if self.tree().is_some() {
             return Ok(());
         }
-        let mut whole = RootMount::new("/", MountSource::Copy(root.image.clone()));
-        whole.is_read_only = root.is_read_only;
-        let top = self.create_mount(&whole, None)?;
+        let top = self.create_storage(&RootMount::new("/", MountSource::Copy(root.image.clone())), None)?;
         self.roots
             .insert(top, super::Root { nominal: "/".into(), shown: "/".into(), image: root.image.clone() });
-        self.furnish(root).inspect_err(|_| self.remove_root())
+        let whole = Mount { point: top, top, is_read_only: root.is_read_only, is_executable: true };
+        let tree = Tree { root: whole, mounts: SortedMap::new(), entrances: SortedMap::new() };
+        self.trees.insert(self.viewer, tree);
+        self.furnish(root).inspect_err(|_| self.remove_root(Discard::Container))
     }
 
-    /// Discards the tree. Its volumes and copies wait for the next one. No program may be running.
-    pub(super) fn remove_root(&mut self) {
+    /// Discards the tree. The storages that stay wait for the next one. None of its programs may be running.
+    pub(super) fn remove_root(&mut self, discard: Discard) {
+        let viewer = self.viewer;
+        assert!(!self.orphans.is_in_use(viewer), "a tree is removed while it runs");
         self.assume_durable();
         self.free_orphans();
-        let roots = std::mem::take(&mut self.roots);
-        self.former_images.extend(roots.values().flat_map(|root| root.image.real_folders()));
-        self.mounts.retain(|top, mount| {
-            matches!(mount.source, MountSource::Volume(_) | MountSource::Copy(_)) && !roots.contains_key(top)
-        });
-        let mut discarded = SortedSet::new();
-        for inode in self.inodes.keys().copied().collect::<Vec<_>>() {
-            let top = self.inode(inode).mount.filter(|top| self.mounts.contains_key(top));
-            if top.is_none_or(|top| top == inode) {
-                for (folder, name) in self.inode(inode).names.clone() {
-                    self.set_entry(folder, &name, None);
-                }
-                self.orphans.remove(inode);
+        let top = self.trees.remove(&viewer).map(|tree| tree.root.top);
+        let root = top.and_then(|top| self.roots.remove(&top));
+        self.former_images.extend(root.iter().flat_map(|root| root.image.real_folders()));
+        self.storages.retain(|&first, Storage { origin, users }| {
+            let is_lasting = matches!(origin.source, MountSource::Volume(_) | MountSource::Copy(_));
+            let is_shared = matches!(origin.source, MountSource::Shared(_));
+            if discard != Discard::Container || !is_lasting && !is_shared || Some(first) == top {
+                users.remove(&viewer);
             }
-            if top.is_none() {
-                discarded.insert(inode);
+            !users.is_empty() || is_shared && discard != Discard::Everything
+        });
+        let is_discarded = |it: &Inode| it.storage.is_some_and(|first| !self.storages.contains_key(&first));
+        let discarded: Vec<_> = self.inodes.iter().filter(|it| is_discarded(it.1)).map(|it| *it.0).collect();
+        for &inode in &discarded {
+            for (folder, name) in self.inode(inode).names.clone() {
+                self.set_entry(folder, &name, None);
             }
         }
         for inode in discarded {
@@ -68,14 +76,14 @@ impl FileSystem {
         }
     }
 
-    /// Deletes what programs have put into the mounts in memory.
+    /// Deletes what programs have put into the tree's mounts in memory.
     pub(super) fn empty_memory_mounts(&mut self) {
-        let tops: Vec<_> = self.mounts.keys().copied().filter(|&top| self.inode(top).is_in_memory).collect();
-        for top in tops {
+        let tops = self.tree().into_iter().flat_map(Tree::all_mounts).map(|mount| mount.top);
+        for top in tops.filter(|&top| self.inode(top).is_in_memory).collect::<Vec<_>>() {
             for (_, inode) in self.changes(top).into_iter().rev() {
                 let file = self.inode(inode);
                 // A folder stays if it leads to another mount.
-                if file.mount == Some(top) && file.entries.starting_at(0).next().is_none() {
+                if file.storage == Some(top) && file.entries.starting_at(0).next().is_none() {
                     for (folder, name) in file.names.clone() {
                         self.set_entry(folder, &name, None);
                     }
@@ -84,35 +92,10 @@ impl FileSystem {
         }
     }
 
-    /// In the order of their paths.
-    pub(crate) fn mount_table(&self) -> Vec<MountInfo> {
-        let attached = self.mounts.iter().filter(|&(&top, _)| !self.is_deleted(top));
-        let lines = attached.map(|(&top, mount)| MountInfo {
-            path: self.shown_path(top),
-            device: self.device(top),
-            is_read_only: mount.is_read_only,
-        });
-        let mut lines: Vec<_> = lines.collect();
-        lines.sort_by(|one, other| one.path.cmp(&other.path));
-        lines
-    }
-
-    /// Only ovid itself can change a read-only mount.
-    pub(super) fn check_writable(&self, caller: &Caller, inode: Ino) -> Result<(), Errno> {
-        if caller.program != 0 && self.mount_of(inode).is_some_and(|mount| mount.is_read_only) {
-            return Err(Errno(libc::EROFS));
-        }
-        Ok(())
-    }
-
-    pub(super) fn mount_of(&self, inode: Ino) -> Option<&RootMount> {
-        self.mounts.get(&self.inode(inode).mount?).map(|mount| &**mount)
-    }
-
     /// Follows all links of a path inside the root, and may add the folders that are missing on the way.
     pub(super) fn resolve(&mut self, path: &Path, adds_folders: bool) -> Result<Entry, Errno> {
         let names = |path: &[u8]| path.rsplit(|&byte| byte == b'/').map(<[u8]>::to_vec).collect::<Vec<_>>();
-        let &top = self.roots.keys().next().ok_or(Errno::NOENT)?;
+        let top = self.tree().ok_or(Errno::NOENT)?.root.top;
         let (mut entry, mut rest, mut links) = (Entry::of(top), names(path.as_os_str().as_bytes()), 0);
         while let Some(name) = rest.pop() {
             if matches!(&name[..], b"" | b".") {
@@ -155,7 +138,7 @@ impl FileSystem {
         for (path, mode) in [("/proc", 0o555), ("/sys", 0o555), ("/dev", 0o755), ("/dev/shm", 0o1777)] {
             self.put(path, Kind::Folder, mode)?;
             let mut mount = RootMount::new(path, MountSource::Memory { mode });
-            mount.is_read_only = path == "/sys";
+            (mount.is_read_only, mount.is_executable) = (path == "/sys", path == "/dev");
             self.attach_mount(&mount, None)?;
         }
         self.put("/dev/pts", Kind::Folder, 0o755)?;
@@ -181,38 +164,66 @@ impl FileSystem {
         image.part(self.shown_path(inode).strip_prefix("/").ok()?).ok()
     }
 
+    /// Replaces a mount that has the same path.
     fn attach_mount(&mut self, mount: &RootMount, covered: Option<&Image>) -> io::Result<()> {
         let entry = self.resolve(&mount.path, true)?;
         let (folder, name) = entry.name().ok_or(Errno::INVAL)?;
-        let top = match self.mounts.iter().find(|(_, other)| is_same_storage(mount, other)) {
-            Some((&top, _)) if self.is_deleted(top) => top,
-            Some(_) => return Err(io::Error::other("its source is already mounted in this host")),
-            None => self.create_mount(mount, covered)?,
+        let top = self.provide_top(mount, covered)?;
+        let point = match self.inode(folder).entries.find(name) {
+            Some(point) => point,
+            None => self.add_fixture(&entry, self.kind(top), 0o755)?,
         };
-        let is_folder = |inode| self.kind(inode) == Kind::Folder;
-        if entry.inode.is_some_and(|old| is_folder(old) != is_folder(top)) {
+        if (self.kind(point) == Kind::Folder) != (self.kind(top) == Kind::Folder) {
             return Err(io::Error::other("a file and a folder cannot cover each other"));
         }
-        self.mounts.insert(top, mount.clone().into());
-        self.cover(folder, name, top);
+        let RootMount { is_read_only, is_executable, .. } = *mount;
+        let tree = self.trees.get_mut(&self.viewer).expect("it is being built");
+        tree.entrances.retain(|_, other| *other != point);
+        tree.mounts.insert(point, Mount { point, top, is_read_only, is_executable });
+        self.cross(folder, point);
         Ok(())
     }
 
-    /// Returns its top, which has no name yet.
-    fn create_mount(&mut self, mount: &RootMount, covered: Option<&Image>) -> io::Result<Ino> {
+    /// Finds or creates the storage of a mount, and returns the file that the mount shows.
+    fn provide_top(&mut self, mount: &RootMount, covered: Option<&Image>) -> io::Result<Ino> {
+        let viewer = self.viewer;
+        let known = self.storages.iter().find(|(_, it)| it.is_source_of(mount, viewer)).map(|it| *it.0);
+        let top = known.map_or_else(|| self.create_storage(mount, covered), Ok)?;
+        self.storages.get_mut(&top).expect("it has been found or created").users.insert(viewer);
+        let MountSource::Shared(share) = &mount.source else { return Ok(top) };
+        for (part, owner) in share.owners.iter().filter(|_| known.is_none()) {
+            let inode = self.provide_part(top, part)?;
+            let file = self.inode_mut(inode);
+            (file.attributes.user, file.attributes.group) = *owner;
+            file.implied_owner = Some(*owner);
+        }
+        self.provide_part(top, &share.part)
+    }
+
+    fn provide_part(&mut self, mut top: Ino, part: &Path) -> io::Result<Ino> {
+        for name in part {
+            let folder = self.enter(&self.operator(), Some(top))?;
+            let (found, entry) =
+                (self.look_up_covered(folder, name.as_bytes())?, self.entry(folder, name.as_bytes())?);
+            top = found.map_or_else(|| self.add_fixture(&entry, Kind::Folder, 0o755), Ok)?;
+        }
+        if self.kind(top) == Kind::Link { Err(Errno(libc::ELOOP).into()) } else { Ok(top) }
+    }
+
+    /// Returns its first inode, which has no name.
+    fn create_storage(&mut self, mount: &RootMount, covered: Option<&Image>) -> io::Result<Ino> {
         let owner = Caller { user: mount.owner.0, group: mount.owner.1, ..self.operator() };
         let empty = |kind, mode: u32| Inode::new(kind, Attributes::new(mode & 0o7777, &owner));
-        let inode = match (&mount.source, covered) {
-            (MountSource::Copy(image), _) | (MountSource::Volume(_), Some(image)) => {
-                Inode::of_image(&image.root(), Some(mount.owner))?
-            }
-            (MountSource::Volume(_), None) => empty(Kind::Folder, 0o755),
+        let covered = covered.filter(|_| matches!(mount.source, MountSource::Volume(_)));
+        let inode = match (&mount.source, mount.source.image().or(covered)) {
+            (_, Some(image)) => Inode::of_image(&image.root(), Some(mount.owner))?,
             (MountSource::Memory { mode }, _) => Inode { is_in_memory: true, ..empty(Kind::Folder, *mode) },
             (MountSource::Text { mode, .. }, _) => empty(Kind::Regular, *mode),
+            _ => empty(Kind::Folder, 0o755),
         };
         let top = self.insert(inode);
-        self.inode_mut(top).mount = Some(top);
-        self.mounts.insert(top, mount.clone().into());
+        self.inode_mut(top).storage = Some(top);
+        self.storages.insert(top, Storage { origin: mount.clone().into(), users: [self.viewer].into() });
         if let MountSource::Text { bytes, .. } = &mount.source {
             self.open_own(top)?.write_all(bytes)?;
             let file = self.inode_mut(top);
@@ -241,27 +252,38 @@ impl FileSystem {
     fn add_fixture(&mut self, entry: &Entry, kind: Kind, mode: u32) -> Result<Ino, Errno> {
         let (folder, name) = entry.name().ok_or(Errno::EXIST)?;
         let mut inode = Inode::new(kind, Attributes::new(mode, &self.operator()));
-        inode.join_mount_of(self.inode(folder));
+        inode.join_storage_of(self.inode(folder));
         let inode = self.insert(inode);
-        self.cover(folder, name, inode);
+        // A folder that is replaced may have entries, so it is not freed.
+        if let Some(replaced) = self.set_entry(folder, name, Some(inode)) {
+            self.orphans.remove(replaced);
+        }
         Ok(inode)
     }
+}
 
-    /// A covered folder may have entries, so it is not freed.
-    fn cover(&mut self, folder: Ino, name: &[u8], inode: Ino) {
-        if let Some(covered) = self.set_entry(folder, name, Some(inode)) {
-            self.orphans.remove(covered);
+impl Storage {
+    fn is_source_of(&self, mount: &RootMount, tree: u32) -> bool {
+        match (&self.origin.source, &mount.source) {
+            (MountSource::Shared(share), MountSource::Shared(other)) => share.name == other.name,
+            _ if !self.users.contains(&tree) => false,
+            (MountSource::Volume(name), MountSource::Volume(other)) => name == other,
+            (MountSource::Copy(image), MountSource::Copy(other)) => {
+                self.origin.path == mount.path && image.source() == other.source()
+            }
+            _ => false,
         }
     }
 }
 
-fn is_same_storage(one: &RootMount, other: &RootMount) -> bool {
-    match (&one.source, &other.source) {
-        (MountSource::Volume(name), MountSource::Volume(other)) => name == other,
-        (MountSource::Copy(image), MountSource::Copy(second)) => {
-            one.path == other.path && image.source() == second.source()
+impl MountSource {
+    /// The files with which it starts, if it names them.
+    pub(super) fn image(&self) -> Option<&Image> {
+        match self {
+            Self::Copy(image) => Some(image),
+            Self::Shared(share) => share.image.as_ref(),
+            _ => None,
         }
-        _ => false,
     }
 }
 

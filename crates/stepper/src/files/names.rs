@@ -133,7 +133,7 @@ impl FileSystem {
     pub(crate) fn link(&mut self, caller: &Caller, inode: Ino, to: &Entry) -> Result<(), Errno> {
         let (folder, name) = self.check_free_name(caller, to, Kind::Regular)?;
         let file = self.inode(inode);
-        if (file.mount, file.is_in_memory) != (self.inode(folder).mount, self.inode(folder).is_in_memory) {
+        if !self.is_one_mount(inode, folder) {
             return Err(Errno(libc::EXDEV));
         } else if !file.is_owned_by(caller) && !self.is_safe_to_link(caller, inode) {
             return Err(Errno::PERM);
@@ -188,8 +188,7 @@ impl FileSystem {
         let (old_folder, old_name) = from.name().ok_or(Errno(EBUSY))?;
         let (new_folder, new_name) =
             to.name().ok_or(if how == Rename::NoReplace { Errno::EXIST } else { Errno(EBUSY) })?;
-        let mount = |folder| (self.inode(folder).mount, self.inode(folder).is_in_memory);
-        if mount(old_folder) != mount(new_folder) {
+        if !self.is_one_mount(old_folder, new_folder) {
             return Err(Errno(libc::EXDEV));
         }
         self.check_writable(caller, old_folder)?;
@@ -327,7 +326,7 @@ impl FileSystem {
             }
         }
         let mut inode = Inode::new(kind, attributes);
-        inode.join_mount_of(parent);
+        inode.join_storage_of(parent);
         inode.place = Some((folder, format!("#{}", self.next_inode.0).into_bytes()));
         let inode = self.insert(inode);
         self.charge(inode);
@@ -385,7 +384,7 @@ impl FileSystem {
         match (wants_folder, file.kind == Kind::Folder) {
             (true, false) => Err(Errno::NOTDIR),
             (false, true) => Err(Errno::ISDIR),
-            _ if file.mount == Some(inode) => Err(Errno(EBUSY)),
+            _ if file.storage == Some(inode) || self.entrance_of(inode).is_some() => Err(Errno(EBUSY)),
             _ => Ok(()),
         }
     }
@@ -395,7 +394,7 @@ impl FileSystem {
         if self.inode(inode).entries.starting_at(0).next().is_some() { Err(Errno(ENOTEMPTY)) } else { Ok(()) }
     }
 
-    fn is_within(&self, mut folder: Ino, outer: Ino) -> bool {
+    pub(super) fn is_within(&self, mut folder: Ino, outer: Ino) -> bool {
         while folder != outer && self.parent(folder) != folder {
             folder = self.parent(folder);
         }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use ovid_sorted::{SortedMap, SortedSet};
 
 use super::inode::{Content, Kind};
+use super::tree::Tree;
 use super::{FileSystem, Ino};
 use crate::maps;
 
@@ -19,8 +20,8 @@ pub(super) struct Orphans {
     /// How many have stayed at the last sweep, and the space of those that have come since.
     survivors: usize,
     new_pages: u64,
-    /// The real ids of the processes of each running program.
-    processes: SortedMap<u64, Vec<i32>>,
+    /// The tree of each running program, and the real ids of its processes.
+    processes: SortedMap<u64, (u32, Vec<i32>)>,
     programs_started: u64,
 }
 
@@ -37,6 +38,10 @@ impl Orphans {
     pub(super) fn is_running(&self, program: u64) -> bool {
         self.processes.contains_key(&program)
     }
+
+    pub(super) fn is_in_use(&self, tree: u32) -> bool {
+        self.processes.values().any(|(other, _)| *other == tree)
+    }
 }
 
 impl FileSystem {
@@ -49,7 +54,7 @@ impl FileSystem {
 
     /// Call this whenever a program's processes have changed.
     pub(crate) fn set_processes(&mut self, program: u64, real_ids: Vec<i32>) {
-        self.orphans.processes.insert(program, real_ids);
+        self.orphans.processes.insert(program, (self.viewer, real_ids));
     }
 
     /// Call this when all processes of a program are gone.
@@ -57,7 +62,7 @@ impl FileSystem {
         self.orphans.processes.remove(&program);
         self.drop_shadows(program);
         self.notify_closed();
-        if self.orphans.processes.is_empty() {
+        if !self.orphans.is_in_use(self.viewer) {
             self.empty_memory_mounts();
         }
         self.free_orphans();
@@ -86,30 +91,33 @@ impl FileSystem {
 
     /// The descriptors of the host's files in all programs, each as its link in /proc.
     pub(super) fn descriptors(&self) -> impl Iterator<Item = (Ino, PathBuf)> {
-        let entries = self.process_folders().flat_map(|folder| fs::read_dir(folder.join("fd"))).flatten();
-        entries.filter_map(|entry| {
-            let link = entry.ok()?.path();
-            Some((self.inode_of(&fs::read_link(&link).ok()?)?, link))
+        self.processes().flat_map(move |(tree, id)| {
+            fs::read_dir(format!("/proc/{id}/fd")).into_iter().flatten().filter_map(move |entry| {
+                let link = entry.ok()?.path();
+                Some((self.inode_in(tree, &fs::read_link(&link).ok()?)?, link))
+            })
         })
     }
 
-    fn process_folders(&self) -> impl Iterator<Item = PathBuf> {
-        self.orphans.processes.values().flatten().map(|id| PathBuf::from(format!("/proc/{id}")))
+    /// The real id of each, after its tree.
+    fn processes(&self) -> impl Iterator<Item = (u32, i32)> {
+        self.orphans.processes.values().flat_map(|(tree, ids)| ids.iter().map(move |&id| (*tree, id)))
     }
 
     fn used_inodes(&self) -> SortedSet<Ino> {
         let mut used: SortedSet<Ino> = self.descriptors().map(|(inode, _)| inode).collect();
-        for folder in self.process_folders() {
-            used.extend(fs::read_link(folder.join("cwd")).ok().and_then(|real| self.inode_of(&real)));
+        for (tree, id) in self.processes() {
+            let mapped = maps::of(id).into_iter().map(|it| it.path).filter(|path| path.is_absolute());
+            let paths = mapped.chain(fs::read_link(format!("/proc/{id}/cwd")));
+            used.extend(paths.filter_map(|real| self.inode_in(tree, &real)));
         }
-        let mappings = self.orphans.processes.values().flatten().flat_map(|&id| maps::of(id));
-        used.extend(mappings.filter(|it| it.path.is_absolute()).filter_map(|it| self.inode_of(&it.path)));
+        // Another container can delete a file that is mounted, or is covered by a mount.
+        used.extend(self.trees.values().flat_map(Tree::all_mounts).flat_map(|it| [it.point, it.top]));
         // The path of a deleted file leads through its former folders.
         let mut unvisited: Vec<Ino> = used.iter().copied().collect();
         while let Some(inode) = unvisited.pop() {
-            if used.insert(self.parent(inode)) {
-                unvisited.push(self.parent(inode));
-            }
+            let folder = self.inodes.get(&inode).and_then(|it| it.place.as_ref()).map(|place| place.0);
+            unvisited.extend(folder.filter(|&folder| used.insert(folder)));
         }
         used
     }

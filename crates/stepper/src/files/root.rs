@@ -1,8 +1,9 @@
 //! The description of a host that is a container.
 //!
-//! Its whole tree is in the table of inodes (`files/mounts.rs`), and its users are in `linux/credentials.rs`.
+//! Its whole tree is in the table of inodes (`files/tree.rs`), and its users are in `linux/credentials.rs`.
 //! The kernel executes only the image's loader, and `linux/loading.rs` maps the program.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use super::Image;
@@ -29,6 +30,11 @@ pub struct Root {
     pub allows_new_privileges: bool,
     /// Whether an init has the id 1. Otherwise the program has it.
     pub has_init: bool,
+    /// Containers with the same [`Files`](crate::Files) must differ in this number. They share only the
+    /// mounts that are [`MountSource::Shared`].
+    pub tree: u32,
+    /// The gateway of its first network, and the length of that network's prefix.
+    pub subnet: Option<(Ipv4Addr, u8)>,
 }
 
 /// A file or folder that covers a path of a [`Root`].
@@ -41,6 +47,8 @@ pub struct RootMount {
     pub source: MountSource,
     /// Whether changes fail with `EROFS`.
     pub is_read_only: bool,
+    /// Otherwise executing one of its files fails with `EACCES`.
+    pub is_executable: bool,
     /// The user and the group of the files for which the source names none.
     pub owner: (u32, u32),
 }
@@ -53,6 +61,8 @@ pub enum MountSource {
     Copy(Image),
     /// The host's volume with this name. It starts with what the root's image has at its path.
     Volume(String),
+    /// Files that other containers can mount too.
+    Shared(Share),
     /// A folder that is emptied whenever the host's program ends.
     Memory {
         /// Its permissions.
@@ -65,6 +75,39 @@ pub enum MountSource {
         /// Its permissions.
         mode: u32,
     },
+}
+
+/// A part of a volume or of the machine's files. The first mount with its name decides how these start.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Share {
+    /// The same for all mounts of these files.
+    pub name: String,
+    /// Without it, they start as an empty folder.
+    pub image: Option<Image>,
+    /// The relative path of the part that is mounted. No link is followed, and missing folders are created.
+    pub part: PathBuf,
+    /// The parts whose files have another owner than the mount says. A folder precedes its own parts.
+    pub owners: Vec<(PathBuf, (u32, u32))>,
+}
+
+/// How much goes with a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Discard {
+    /// Its volumes and its copies of the machine's files stay.
+    Container,
+    /// Only the mounts that are [`MountSource::Shared`] stay.
+    Private,
+    /// Those stay only if another container has mounted them.
+    Everything,
+}
+
+impl Share {
+    /// The whole of these files.
+    pub fn new(name: String, image: Option<Image>) -> Self {
+        Self { name, image, part: PathBuf::new(), owners: Vec::new() }
+    }
 }
 
 impl Root {
@@ -80,6 +123,8 @@ impl Root {
             capabilities: DEFAULT_CAPABILITIES,
             allows_new_privileges: true,
             has_init: false,
+            tree: 0,
+            subnet: None,
         }
     }
 
@@ -97,7 +142,7 @@ impl Root {
 impl RootMount {
     /// A writable mount that belongs to root.
     pub fn new(path: impl Into<PathBuf>, source: MountSource) -> Self {
-        Self { path: path.into(), source, is_read_only: false, owner: (0, 0) }
+        Self { path: path.into(), source, is_read_only: false, is_executable: true, owner: (0, 0) }
     }
 }
 

@@ -85,6 +85,9 @@ impl Stepper {
     }
 
     pub(super) fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
+        if let Some(pause) = self.pause_start(call) {
+            return Ok(pause);
+        }
         if self.touches_kernel(call) {
             self.catch_up_with_kernel();
             self.touch_files();

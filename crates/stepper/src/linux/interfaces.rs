@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use libc::{AF_INET, AF_INET6, IFF_BROADCAST, IFF_LOOPBACK, IFF_LOWER_UP, IFF_RUNNING, IFF_UP, c_int};
 
+use crate::Host;
 use crate::host::socket::Address;
 use crate::host::tracee::{Errno, Tracee};
 
@@ -14,11 +15,26 @@ pub(super) struct Interface {
     pub(super) name: &'static str,
     pub(super) address: Ipv4Addr,
     pub(super) prefix_bits: u8,
+    gateway: Option<Ipv4Addr>,
 }
 
-pub(super) fn of_host(address: Option<Ipv4Addr>) -> Vec<Interface> {
-    let loopback = Interface { index: 1, name: "lo", address: Ipv4Addr::LOCALHOST, prefix_bits: 8 };
-    let own = address.map(|address| Interface { index: 2, name: "eth0", address, prefix_bits: 16 });
+pub(super) struct Route {
+    pub(super) network: Ipv4Addr,
+    pub(super) mask: Ipv4Addr,
+    pub(super) gateway: Option<Ipv4Addr>,
+}
+
+pub(super) fn of_host(host: Option<&Host>) -> Vec<Interface> {
+    let loopback =
+        Interface { index: 1, name: "lo", address: Ipv4Addr::LOCALHOST, prefix_bits: 8, gateway: None };
+    let (gateway, prefix_bits) = host.and_then(|host| host.root.as_ref()?.subnet).unzip();
+    let own = host.and_then(|host| host.address).map(|address| Interface {
+        index: 2,
+        name: "eth0",
+        address,
+        prefix_bits: prefix_bits.unwrap_or(16),
+        gateway,
+    });
     [loopback].into_iter().chain(own).collect()
 }
 
@@ -43,7 +59,8 @@ pub(super) fn answer_netlink(interfaces: &[Interface], request: &[u8], port: i32
             v4.chain([v6]).filter(|body| family == 0 || c_int::from(body[0]) == family).collect()
         }
         libc::RTM_GETROUTE => {
-            interfaces[1..].iter().filter(|_| family != AF_INET6).map(Interface::route).collect()
+            let own = interfaces[1..].iter().filter(|_| family != AF_INET6);
+            own.flat_map(|it| it.routes().into_iter().map(|route| it.route_entry(&route))).collect()
         }
         // The other requests for a list have the same remainder.
         _ if kind % 4 == 2 => Vec::new(),
@@ -110,6 +127,14 @@ impl Interface {
         Ipv4Addr::from_bits(u32::MAX << (32 - self.prefix_bits))
     }
 
+    /// The default route comes first.
+    pub(super) fn routes(&self) -> Vec<Route> {
+        let default =
+            Route { network: Ipv4Addr::UNSPECIFIED, mask: Ipv4Addr::UNSPECIFIED, gateway: self.gateway };
+        let own = Route { network: self.address & self.mask(), mask: self.mask(), gateway: None };
+        [default].into_iter().chain(self.gateway.map(|_| own)).collect()
+    }
+
     pub(super) fn is_loopback(&self) -> bool {
         self.index == 1
     }
@@ -168,20 +193,23 @@ impl Interface {
         body
     }
 
-    /// The `rtmsg` of the default route, with its attributes.
-    fn route(&self) -> Vec<u8> {
-        let head = [
-            AF_INET as u8,
-            0,
-            0,
-            0,
-            libc::RT_TABLE_MAIN,
-            libc::RTPROT_BOOT,
-            libc::RT_SCOPE_LINK,
-            libc::RTN_UNICAST,
-        ];
-        let source = attribute(libc::RTA_PREFSRC, &self.address.octets());
-        [&head[..], &[0; 4], &attribute(libc::RTA_OIF, &self.index.to_ne_bytes()), &source].concat()
+    /// An `rtmsg` with its attributes.
+    fn route_entry(&self, route: &Route) -> Vec<u8> {
+        let prefix_bits = route.mask.to_bits().count_ones() as u8;
+        let origin = if prefix_bits == 0 { libc::RTPROT_BOOT } else { libc::RTPROT_KERNEL };
+        let scope = if route.gateway.is_some() { libc::RT_SCOPE_UNIVERSE } else { libc::RT_SCOPE_LINK };
+        let mut body =
+            vec![AF_INET as u8, prefix_bits, 0, 0, libc::RT_TABLE_MAIN, origin, scope, libc::RTN_UNICAST];
+        body.extend([0; 4]);
+        if prefix_bits > 0 {
+            body.extend(attribute(libc::RTA_DST, &route.network.octets()));
+        }
+        body.extend(attribute(libc::RTA_OIF, &self.index.to_ne_bytes()));
+        body.extend(match route.gateway {
+            Some(gateway) => attribute(libc::RTA_GATEWAY, &gateway.octets()),
+            None => attribute(libc::RTA_PREFSRC, &self.address.octets()),
+        });
+        body
     }
 }
 

@@ -194,6 +194,7 @@ impl Stepper {
             latest_space: LatestSpace::default(),
             observers: self.observers.duplicate(),
             redials: self.redials.clone(),
+            slow_start: self.slow_start.clone(),
             bridges: super::Bridges::default(),
             tasks,
             processes: self.processes.duplicate(&copier.tracees),

@@ -5,7 +5,7 @@ use ovid_cluster::{Containers, Kind, Layout, Server};
 use ovid_images::image;
 
 use super::command::Scope;
-use super::{SERVERS_MAX, layout, server};
+use super::{HOSTS_MAX, SERVERS_MAX, layout, server};
 use crate::document::{Mistake, Table};
 
 /// Adds the spares to the file's other servers.
@@ -19,6 +19,11 @@ pub(super) fn read(
     let table = item.table(&KEYS, |key| super::is_general(key).then_some("belongs above [containers]"))?;
     top.require("test", "[test]")?;
     let count = table.get("count").map_or(Ok(COUNT), |it| it.integer(1..=2 * SERVERS_MAX))?;
+    if servers.len() as u64 + count > HOSTS_MAX {
+        return Err(item.mistake(format!(
+            "a system can have at most {HOSTS_MAX} servers and containers; lower `count`"
+        )));
+    }
     let [first, count] =
         [servers.len() as u64 + 1, count].map(|it| u32::try_from(it).expect("a small number"));
     for id in first..first + count {

@@ -13,7 +13,7 @@ use ovid_shell::{Command, unknown};
 
 use super::command::{Scope, expand};
 use super::test::LOAD_KEYS;
-use super::{Group, SERVERS_MAX, System, fault_kinds, server};
+use super::{Group, HOSTS_MAX, System, fault_kinds, server};
 use crate::document::{Item, Mistake, Table};
 
 /// What reading a file may do beyond that.
@@ -25,6 +25,8 @@ pub(crate) struct Permissions<'a> {
     /// What the grader has prepared in place of the file's `images` and `compose`.
     pub(crate) images: &'a [String],
     pub(crate) compose: Option<&'a Path>,
+    /// The services that are left out in addition to those in the file.
+    pub(crate) omitted: &'a [String],
 }
 
 /// A container of the project, with the table `[services.NAME]` of its service.
@@ -71,21 +73,33 @@ pub(super) fn project(
     permissions: Permissions<'_>,
 ) -> Result<Option<Project>, Mistake> {
     let Some(item) = top.get("compose") else {
-        return match ["profiles", "ignore", "omit", "services"].iter().find_map(|key| top.get(key)) {
+        let keys = ["profiles", "env-files", "ignore", "omit", "services", "longest-start", "probe-ports"];
+        return match keys.iter().find_map(|key| top.get(key)) {
+            None if !permissions.omitted.is_empty() => {
+                Err(top.whole.mistake("--omit has no effect without `compose`"))
+            }
             Some(item) => Err(item.mistake(format!("`{}` has no effect without `compose`", item.key))),
             None => Ok(None),
         };
     };
+    let mut omitted = texts(top, "omit")?.unwrap_or_default();
+    omitted.extend(permissions.omitted.iter().map(String::as_str));
     let settings = Settings {
+        env_files: texts(top, "env-files")?.iter().flatten().map(|name| base.join(name)).collect(),
         prepared: permissions.compose,
         files: texts(top, "compose")?.iter().flatten().map(|name| base.join(name)).collect(),
         profiles: texts(top, "profiles")?,
         ignored: texts(top, "ignore")?.unwrap_or_default(),
-        omitted: texts(top, "omit")?.unwrap_or_default(),
+        omitted,
         images,
-        containers_max: u32::try_from(SERVERS_MAX).expect("a small number") - servers,
+        containers_max: u32::try_from(HOSTS_MAX).expect("a small number") - servers,
     };
-    Project::read(&settings).map(Some).map_err(|error| item.failure(&error))
+    let project = Project::read(&settings).map_err(|error| item.failure(&error))?;
+    if let Some(name) = permissions.omitted.iter().find(|&name| !project.inactive.contains(name)) {
+        let names: Vec<_> = project.services.iter().filter(|it| it.number == 1).map(|it| &it.name).collect();
+        return Err(item.mistake(unknown("service", name, &names)));
+    }
+    Ok(Some(project))
 }
 
 pub(super) fn members<'a>(
@@ -219,8 +233,20 @@ fn texts<'a>(table: &Table<'a>, key: &str) -> Result<Option<Vec<&'a str>>, Mista
 }
 
 /// The general keys.
-pub(super) const KEYS: [&str; 8] =
-    ["compose", "profiles", "ignore", "omit", "services", "images", "image-limit", "containers"];
+pub(super) const KEYS: [&str; 12] = [
+    "compose",
+    "profiles",
+    "env-files",
+    "longest-start",
+    "keep-addresses",
+    "probe-ports",
+    "ignore",
+    "omit",
+    "services",
+    "images",
+    "image-limit",
+    "containers",
+];
 const SERVICE_KEYS: [&str; 6] = ["faults", "ready", "ready-timeout", "client", "start", "restart"];
 const DAY_NS: u64 = 86_400_000_000_000;
 const YEAR_2200_NS: u64 = 84_006 * DAY_NS;

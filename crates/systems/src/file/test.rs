@@ -114,7 +114,9 @@ impl Test {
             return Err(item.mistake("`unavailable` has no effect without `run`"));
         }
         let unavailable = unavailable.into_iter().flat_map(Item::list).map(|item| item.integer(1..=255));
-        if commands.iter().all(|(role, _)| *role == Role::Setup) {
+        // A Compose project is tested without commands too.
+        let may_be_empty = commands.is_empty() && top.get("compose").is_some() && tester.is_none();
+        if !may_be_empty && commands.iter().all(|(role, _)| *role == Role::Setup) {
             return Err(item.mistake("[test] needs `run`, `once`, `suite`, `cases`, `check` or `folder`"));
         }
         let rate = table.get("rate").map_or(Ok(2.0), |item| item.number(0.01..=1000.0))?;

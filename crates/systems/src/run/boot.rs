@@ -3,12 +3,14 @@
 use ovid_cluster::hosts::CONTROL;
 
 use super::{Tester, reuse};
+use crate::paces;
 
 impl Tester<'_> {
     /// Starts all servers, waits until they are ready, and runs the setups of the system and the test.
     pub(super) async fn boot(self) -> anyhow::Result<()> {
         let (system, seed) = (self.system, self.seed);
         let end = self.now() + system.progress_timeout;
+        self.cluster().set_pacer(paces::of_first_start(system, seed));
         self.start_servers().await?;
         if system.test.has_template {
             self.wait(end, |cluster| cluster.seen.is_set_up).await;
@@ -24,6 +26,7 @@ impl Tester<'_> {
         let engine = self.cluster().engine.clone();
         reuse::save(&engine);
         engine.call(seed, move |engine| engine.reseed(seed));
+        self.cluster().set_pacer(paces::of_restarts(system, seed));
         self.prepare_test().await?;
         self.cluster().declare_ready()
     }

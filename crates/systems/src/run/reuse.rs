@@ -1,6 +1,6 @@
 //! Gives each run its cluster, and lets the runs of one thread share what they have in common.
 //!
-//! Ten consecutive seeds start their servers in the same way, and differ only from the moment when those are
+//! Consecutive seeds start their servers in the same way, and differ only from the moment when those are
 //! ready. The attempts at shrinking a seed agree for longer. All of them use one [`Journal`].
 
 use std::cell::{Cell, RefCell};
@@ -14,6 +14,7 @@ use ovid_engine::{CallLog, Engine, Journal, Settings};
 use ovid_search::{Agent, Trial};
 
 use crate::file::System;
+use crate::paces;
 
 /// Everything that decides how the servers start.
 #[derive(PartialEq)]
@@ -44,7 +45,7 @@ pub(super) fn cluster<'a>(
     skews: &[Fault],
 ) -> anyhow::Result<Cluster<'a>> {
     let &Trial { ref case, folder, stop, has_successors, .. } = trial;
-    let seed = case.seed.wrapping_sub(1) / SEEDS_PER_START * SEEDS_PER_START + 1;
+    let seed = paces::seeds_of_start(system, case.seed).start;
     let start = Start { seed, skews: skews.to_vec(), agent: trial.agent };
     fs::create_dir_all(folder.join("logs"))?;
     let folder = folder.canonicalize()?;
@@ -105,5 +106,4 @@ impl Drop for Home {
     }
 }
 
-pub(crate) const SEEDS_PER_START: u64 = 10;
 const CALL_LOG_BYTES_MAX: usize = 256 << 20;

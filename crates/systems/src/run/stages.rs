@@ -201,6 +201,9 @@ impl<'a> Stages<'a> {
                 let (schedule, selection) = self.plan.take().expect("the load begins only once");
                 tester.spawn(tester.clone().inject_all(schedule));
                 self.drivers = tester.start_drivers(selection);
+                if self.system.probes_ports {
+                    tester.spawn(tester.context.clone().exercise_ports());
+                }
                 self.began = Some(self.now);
                 Stage::Faults
             }

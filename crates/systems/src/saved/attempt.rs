@@ -14,10 +14,10 @@ use ovid_search::{Case, Selection};
 use super::failure::Failure;
 use super::source::SavedHold;
 use crate::attempt::{Attempt, SavedFault, Start};
-use crate::faults;
 use crate::file::System;
-use crate::run::{SEEDS_PER_START, Session};
+use crate::run::Session;
 use crate::watchers::trigger::Tolerance;
+use crate::{faults, paces};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Style {
@@ -49,6 +49,7 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
     }
     let (style, turn) = (Style::of(number), (number - 1) / 4);
     let rng = &mut Rng::new(ovid_engine::hash(&(saved.seed, number)));
+    let neighbour = |seed, distance| neighbour(session.subject, seed, distance);
     let seed = match style {
         // With the same seed, these runs might all be equal.
         _ if !failure.has_triggers() && !is_near_replay(failure, number) => neighbour(saved.seed, number),
@@ -120,10 +121,10 @@ fn possible_faults(system: &System, failure: &Failure, seed: u64) -> impl Iterat
 }
 
 /// Another seed. The first ones start their servers in the same way, and so share a snapshot.
-fn neighbour(seed: u64, distance: u64) -> u64 {
-    let place = seed.wrapping_sub(1) % SEEDS_PER_START;
-    let offset = distance - distance % SEEDS_PER_START + (place + distance) % SEEDS_PER_START;
-    seed.wrapping_sub(place).wrapping_add(offset)
+fn neighbour(system: &System, seed: u64, distance: u64) -> u64 {
+    let seeds = paces::seeds_of_start(system, seed);
+    let (place, count) = (seed.wrapping_sub(seeds.start), seeds.end.wrapping_sub(seeds.start));
+    seeds.start.wrapping_add(distance - distance % count + (place + distance) % count)
 }
 
 fn tolerance(is_faithful: bool, turn: u64, rng: &mut Rng) -> Tolerance {

@@ -32,8 +32,8 @@ pub(super) fn source<'a>(blueprint: &'a Blueprint, name: &str) -> Result<Source<
 }
 
 impl Cluster<'_> {
-    /// Returns the place of the container.
-    pub(super) fn create_container(&mut self, create: &Create) -> Result<usize, Refusal> {
+    /// Returns the place of the container. It has the settings of the server `like`, if that is a service.
+    pub(super) fn create_container(&mut self, create: &Create, like: Option<u32>) -> Result<usize, Refusal> {
         let place = self.docker.containers.len();
         let id = id_of(&format!("container {place}"));
         let name = create.name.clone().unwrap_or_else(|| format!("unnamed_{place}"));
@@ -49,7 +49,7 @@ impl Cluster<'_> {
             )));
         }
         let host = self.free_spare()?;
-        let recipe = Recipe::new(self.blueprint, create, &id[..SHORT_ID])?;
+        let recipe = Recipe::new(self.blueprint, create, &id[..SHORT_ID], like)?;
         if let Some(container) = &recipe.container {
             self.tell(News::Observed(format!("image {}", container.image.digests.id)));
         }
@@ -89,15 +89,29 @@ impl Cluster<'_> {
 }
 
 impl Recipe {
-    fn new(blueprint: &Blueprint, create: &Create, short_id: &str) -> Result<Self, Refusal> {
+    fn new(
+        blueprint: &Blueprint,
+        create: &Create,
+        short_id: &str,
+        like: Option<u32>,
+    ) -> Result<Self, Refusal> {
         let hostname = create.hostname.as_deref().unwrap_or(short_id);
         if !is_name(hostname) || hostname.len() > HOSTNAME_BYTES_MAX {
             return Err(Refusal::Unsupported(format!("`{hostname}` is not a host name")));
         }
-        let (container, command) = match source(blueprint, &create.process.words[0])? {
+        let service = like.and_then(|id| blueprint.server(id).container.as_ref());
+        let source = service.map_or_else(
+            || source(blueprint, &create.process.words[0]),
+            |it| Ok(Source::Image(Arc::clone(&it.image))),
+        );
+        let (container, command) = match source? {
             Source::Command(command) => (None, adapt(command, create, hostname)?),
             Source::Image(image) => {
-                let container = configure(Container::new(image, hostname)?, create)?;
+                let container = match service {
+                    Some(service) => for_one_command(service, hostname, create)?,
+                    None => of_image(image, hostname, create)?,
+                };
+                let container = configure(container, create)?;
                 let command = main_command(&container, blueprint.containers.line);
                 (Some(Arc::new(container)), command)
             }
@@ -109,19 +123,37 @@ impl Recipe {
             restart: create.restart.unwrap_or(Restart::No),
             stop_timeout: create.stop_timeout,
             removes_itself: create.rm,
+            service: like,
         })
     }
 }
 
+fn of_image(image: Arc<Image>, hostname: &str, create: &Create) -> Result<Container, Refusal> {
+    let mut container = Container::new(image, hostname)?;
+    container
+        .set_command(create.entrypoint.clone().map(|it| vec![it]), Some(create.process.words[1..].to_vec()));
+    Ok(container)
+}
+
+/// The container of `compose run`. Unlike Docker, Compose splits an entrypoint into words.
+fn for_one_command(service: &Container, hostname: &str, create: &Create) -> Result<Container, Refusal> {
+    let mut container =
+        Container { hostname: hostname.to_owned(), post_start: Vec::new(), ..service.clone() };
+    let entrypoint = create.entrypoint.as_deref().map(|line| {
+        shlex::split(line).ok_or_else(|| Refusal::Client(1, "invalid command line string".to_owned()))
+    });
+    container.override_command(entrypoint.transpose()?, &create.process.words[1..]);
+    Ok(container)
+}
+
 fn configure(mut container: Container, create: &Create) -> Result<Container, Refusal> {
     let process = &create.process;
-    container.set_command(create.entrypoint.clone().map(|it| vec![it]), Some(process.words[1..].to_vec()));
     if container.arguments.is_empty() {
         return Err(Refusal::Daemon("No command specified".to_owned()));
     }
     container.env.extend(process.env.iter().cloned());
     container.stop_signal = create.stop_signal.unwrap_or(container.stop_signal);
-    container.root.has_init = create.init;
+    container.root.has_init |= create.init;
     if let Some(user) = &process.user {
         container.root.user.clone_from(user);
     }

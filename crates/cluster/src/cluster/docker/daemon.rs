@@ -1,12 +1,14 @@
 //! The containers and networks that Docker would know. Whether a container runs is state of its server.
 
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ovid_engine::Attachment;
+use ovid_agent::sorted::SortedSet;
+use ovid_engine::{Attachment, Discard};
 use ovid_images::container::{Container, Restart};
 use ovid_shell::Command;
 use sha2::{Digest as _, Sha256};
@@ -20,6 +22,8 @@ pub(crate) struct Daemon {
     /// Oldest first. A removed one keeps its place, by which requests that wait refer to it.
     pub(super) containers: Vec<Entry>,
     pub(super) networks: Vec<Network>,
+    /// The changed addresses that the test has learned.
+    pub(super) revealed: SortedSet<Ipv4Addr>,
 }
 
 #[derive(Clone)]
@@ -58,6 +62,8 @@ pub(super) struct Recipe {
     pub(super) restart: Restart,
     pub(super) stop_timeout: Option<Duration>,
     pub(super) removes_itself: bool,
+    /// After `compose run`, the server whose volumes it has.
+    pub(super) service: Option<u32>,
 }
 
 #[derive(Clone)]
@@ -94,7 +100,7 @@ impl Daemon {
                 removal: None,
             });
         }
-        Self { containers, networks: Network::initial(blueprint) }
+        Self { containers, networks: Network::initial(blueprint), revealed: SortedSet::new() }
     }
 
     /// The server of the container with exactly this name.
@@ -106,7 +112,12 @@ impl Daemon {
     pub(crate) fn has_cut_off_service(&self, blueprint: &Blueprint) -> bool {
         self.containers.iter().any(|entry| {
             let mut own = blueprint.server(entry.host).service.iter().flat_map(|it| &it.networks);
-            own.any(|own| entry.endpoints.iter().all(|it| it.attachment != *own))
+            own.any(|own| {
+                entry
+                    .endpoints
+                    .iter()
+                    .all(|it| (&it.attachment.network, &it.attachment.names) != (&own.network, &own.names))
+            })
         })
     }
 
@@ -129,10 +140,7 @@ impl Cluster<'_> {
         for place in (0..self.docker.containers.len()).rev() {
             match kept.containers.get(place) {
                 None => self.remove_container(place),
-                Some(before) => {
-                    self.docker.containers[place].endpoints.clone_from(&before.endpoints);
-                    self.apply_endpoints(place);
-                }
+                Some(before) => self.reconnect(place, before.endpoints.clone()),
             }
         }
         self.docker.networks.clone_from(&kept.networks);
@@ -183,9 +191,11 @@ impl Cluster<'_> {
         let (starts, exit_code) = (self.node(host).starts, self.exit_code(place));
         if let Some(service) = &self.blueprint.server(host).service {
             self.engine.call(host, move |engine| engine.recreate(host));
-            self.docker.containers[place].endpoints = Endpoint::of_service(service);
             self.docker.containers[place].earlier_starts = starts;
-            self.apply_endpoints(place);
+            self.reconnect(place, Endpoint::of_service(service));
+        } else if self.docker.containers[place].recipe.as_ref().is_some_and(|it| it.service.is_some()) {
+            // The next use of its server must not take the service's volumes.
+            self.engine.call(host, move |engine| engine.discard(host, Discard::Private));
         }
         self.docker.containers[place].removal = Some(Removal { starts, exit_code });
     }

@@ -1,7 +1,9 @@
 //! Starts, stops, pauses and removes containers, through the cluster's controls.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use ovid_images::compose::subnet_of;
 use ovid_images::container::Restart;
 
 use super::Refusal;
@@ -13,15 +15,25 @@ use crate::cluster::{Cluster, FOREVER};
 
 impl Context<'_> {
     pub(super) async fn run_container(&self, create: &Create, is_detached: bool) -> Result<Reply, Refusal> {
+        let created = self.cluster().create_container(create, None);
+        self.run_created(created, create.rm, is_detached).await
+    }
+
+    pub(super) async fn run_created(
+        &self,
+        created: Result<usize, Refusal>,
+        removes_itself: bool,
+        is_detached: bool,
+    ) -> Result<Reply, Refusal> {
         let of_run = |refusal| match refusal {
             Refusal::Daemon(why) => {
                 Refusal::Client(status_of_run(&why), format!("docker: Error response from daemon: {why}."))
             }
             other => other,
         };
-        let place = self.cluster().create_container(create).map_err(of_run)?;
+        let place = created.map_err(of_run)?;
         if let Err(refusal) = self.start_container(place, "run").await {
-            if create.rm {
+            if removes_itself {
                 self.cluster().remove_container(place);
             }
             return Err(of_run(refusal));
@@ -161,17 +173,25 @@ impl Cluster<'_> {
     /// Orders the start of a container that is down. Returns its server.
     pub(super) fn prepare_start(&mut self, place: usize, verb: &str) -> Result<u32, Refusal> {
         self.plug(place)?;
-        let Entry { host, recipe, .. } = self.docker.containers[place].clone();
+        let Entry { host, recipe, endpoints, .. } = self.docker.containers[place].clone();
         let is_new = !self.has_started(place);
         self.order_start(host);
-        if let Some(recipe) = recipe {
+        if let Some(mut recipe) = recipe {
+            if let Some((container, first)) = recipe.container.as_mut().zip(endpoints.first()) {
+                let pool = &self.docker.network(&first.attachment.network)?.pool;
+                Arc::make_mut(container).root.subnet.get_or_insert(subnet_of(pool));
+            }
             if is_new {
                 self.wipe(host);
             } else {
                 // Each start has a new network namespace.
                 self.engine.call(host, move |engine| engine.network().reboot(host));
             }
-            self.replace_machine(host, &recipe.hostname, recipe.container.as_ref())?;
+            self.replace_machine(
+                [host, recipe.service.unwrap_or(host)],
+                &recipe.hostname,
+                recipe.container.as_ref(),
+            )?;
             let orders = self.orders(host);
             orders.command = Some(recipe.command);
             orders.restart = Some(recipe.restart);
@@ -180,6 +200,20 @@ impl Cluster<'_> {
         self.docker.containers[place].removal = None;
         self.note_action(verb, "", place);
         Ok(host)
+    }
+
+    /// Removes the containers that are down, and with `volumes` also the volumes of removed services.
+    pub(super) fn prune(&mut self, containers: bool, volumes: bool) {
+        for place in 0..self.docker.containers.len() {
+            if containers && !self.is_up(place) {
+                self.remove_container(place);
+            }
+            if let Entry { host, recipe: None, removal: Some(_), .. } = self.docker.containers[place]
+                && volumes
+            {
+                self.wipe(host);
+            }
+        }
     }
 
     fn signal_container(&mut self, place: usize, signal: i32) {

@@ -1,5 +1,7 @@
 //! Describes containers and networks: `ps`, `inspect`, `port` and `network ls`.
 
+use ovid_agent::sorted::SortedSet;
+use ovid_images::compose::Project;
 use ovid_images::image;
 use regex_lite::Regex;
 use serde_json::{Map, Value, json};
@@ -38,21 +40,58 @@ impl Cluster<'_> {
                 _ => None,
             })?;
             if is_match && (has_all || self.is_up(place)) {
-                let ports = self
-                    .open_ports(place)
-                    .into_iter()
-                    .map(|(outer, it)| format!("0.0.0.0:{outer}->{it}/tcp"));
-                rows.push(json!({
-                    "ID": listing.id(&entry.id),
-                    "Image": entry.image,
-                    "Names": entry.name,
-                    "Ports": ports.collect::<Vec<_>>().join(", "),
-                    "State": state,
-                    "Status": self.status_text(place),
-                }));
+                rows.push(self.row(place, listing));
             }
         }
         listing.print(&rows, "CONTAINER", &["ID", "Image", "Status", "Ports", "Names"])
+    }
+
+    /// `compose ps`, for the services at these places.
+    pub(super) fn list_services(
+        &mut self,
+        project: &Project,
+        places: &[usize],
+        (listing, only_names): (&Listing, bool),
+    ) -> Result<Reply, Refusal> {
+        let mut rows = Vec::new();
+        for &place in places {
+            let state = self.state(place);
+            let is_match = listing.admits(|key, value| (key == "status").then(|| state == value))?;
+            if !is_match || !listing.all && listing.filter.is_empty() && !self.is_up(place) {
+                continue;
+            }
+            let publishers = self.open_ports(place).into_iter().map(|(outer, inner)| {
+                json!({"URL": "0.0.0.0", "TargetPort": inner, "PublishedPort": outer, "Protocol": "tcp"})
+            });
+            let (service, mut row) = (&project.services[place], self.row(place, listing));
+            row["Publishers"] = publishers.collect();
+            row["Name"] = service.container_name.clone().into();
+            row["Service"] = service.name.clone().into();
+            row["Project"] = project.name.clone().into();
+            row["Command"] = format!("{:?}", service.container.arguments.join(" ")).into();
+            row["Health"] = self.health(place).filter(|_| state == "running").unwrap_or_default().into();
+            row["ExitCode"] = self.exit_code(place).into();
+            rows.push(row);
+        }
+        if only_names {
+            let names: SortedSet<_> = rows.iter().filter_map(|row| row["Service"].as_str()).collect();
+            return Ok(Reply::lines(names));
+        }
+        listing.print(&rows, "", &["Name", "Image", "Service", "Status", "Ports"])
+    }
+
+    fn row(&mut self, place: usize, listing: &Listing) -> Value {
+        let Entry { id, image, name, .. } = self.docker.containers[place].clone();
+        let ports =
+            self.open_ports(place).into_iter().map(|(outer, it)| format!("0.0.0.0:{outer}->{it}/tcp"));
+        json!({
+            "ID": listing.id(&id),
+            "Image": image,
+            "Names": name,
+            "Ports": ports.collect::<Vec<_>>().join(", "),
+            "State": self.state(place),
+            "Status": self.status_text(place),
+        })
     }
 
     pub(super) fn list_networks(&self, listing: &Listing) -> Result<Reply, Refusal> {
@@ -122,6 +161,7 @@ impl Cluster<'_> {
         }
         let (mut networks, mut ports) = (json!({}), json!({}));
         for attachment in endpoints.into_iter().map(|it| it.attachment) {
+            self.reveal_address(host, attachment.address);
             let address = if is_up { attachment.address.to_string() } else { String::new() };
             networks[attachment.network] = json!({"IPAddress": address});
         }

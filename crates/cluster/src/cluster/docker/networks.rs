@@ -35,7 +35,8 @@ impl Network {
 
 impl Endpoint {
     pub(super) fn of_service(service: &Service) -> Vec<Self> {
-        service.networks.iter().map(|it| Self { attachment: it.clone(), is_fixed: true }).collect()
+        let is_fixed = |it: &Attachment| service.fixed_addresses.contains(&it.address);
+        service.networks.iter().map(|it| Self { attachment: it.clone(), is_fixed: is_fixed(it) }).collect()
     }
 }
 
@@ -133,6 +134,7 @@ impl Cluster<'_> {
         let mut reply = Reply::default();
         match verb {
             NetworkVerb::Ls(listing) => return self.list_networks(&listing),
+            NetworkVerb::Prune(_) => self.prune_networks(),
             NetworkVerb::Create { subnet, name, .. } => return self.docker.create_network(name, subnet),
             NetworkVerb::Rm { names, .. } if names.is_empty() => return Err(Refusal::no_arguments()),
             NetworkVerb::Rm { force, mut names } => {
@@ -169,13 +171,29 @@ impl Cluster<'_> {
         Ok(reply)
     }
 
+    /// Removes the test's own networks that no container is using.
+    pub(super) fn prune_networks(&mut self) {
+        let initial = Network::initial(self.blueprint);
+        for Network { name, .. } in self.docker.networks.clone() {
+            if initial.iter().all(|it| it.name != name) {
+                // One that is in use stays.
+                let _ = self.docker.remove_network(&name);
+            }
+        }
+    }
+
     /// Gives a container its addresses and its ports, or none of them.
     pub(super) fn plug(&mut self, place: usize) -> Result<(), Refusal> {
         let mut entry = self.docker.containers[place].clone();
         if entry.is_plugged {
             return Ok(());
         }
-        entry.endpoints.iter_mut().try_for_each(|it| self.choose_address(it))?;
+        for endpoint in &mut entry.endpoints {
+            if !endpoint.is_fixed && !self.blueprint.keeps_addresses {
+                endpoint.attachment.address = Ipv4Addr::UNSPECIFIED;
+            }
+            self.choose_address(endpoint)?;
+        }
         let others = self.docker.containers.iter().filter(|it| it.is_plugged).flat_map(|it| &it.ports);
         let mut used: Vec<_> =
             others.map(|it| it.0).chain(self.blueprint.layout.published.keys().copied()).collect();
@@ -219,7 +237,7 @@ impl Cluster<'_> {
     }
 
     /// Keeps the endpoint's address if that is free, and otherwise takes the lowest free one.
-    fn choose_address(&self, endpoint: &mut Endpoint) -> Result<(), Refusal> {
+    pub(super) fn choose_address(&self, endpoint: &mut Endpoint) -> Result<(), Refusal> {
         let Attachment { network, address, .. } = &mut endpoint.attachment;
         let pool = &self.docker.network(network)?.pool;
         let mut used: Vec<_> = self.docker.held_attachments().map(|it| it.address).collect();

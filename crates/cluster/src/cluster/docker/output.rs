@@ -8,7 +8,7 @@ use ovid_images::SECONDS_MAX;
 
 use super::Refusal;
 use super::daemon::{Entry, code_of};
-use super::request::{Exec, Position};
+use super::request::{Exec, Position, ServiceLogs};
 use crate::cluster::Cluster;
 use crate::cluster::mailbox::{Caller, Reply};
 use crate::cluster::tasks::Context;
@@ -43,6 +43,21 @@ impl Context<'_> {
         Ok(Reply { status: code_of(execution.status), output: execution.output, next: None })
     }
 
+    /// Like [`Self::follow`], for the services of a project.
+    pub(super) async fn follow_services(&self, mut logs: ServiceLogs) -> Result<Reply, Refusal> {
+        let count = self.blueprint().compose.as_ref().map_or(0, |it| it.services.len());
+        if logs.positions.iter().any(|it| it.place >= count) {
+            return Err(Refusal::Unsupported("this verb is only for the stand-in itself".to_owned()));
+        }
+        loop {
+            let reply = self.cluster().service_logs(&mut logs, None, true)?;
+            if reply.next.is_none() || !reply.output[0].is_empty() {
+                return Ok(reply);
+            }
+            self.sleep_until(self.now() + FOLLOW_INTERVAL).await;
+        }
+    }
+
     /// Replies when the container has printed more, or has stopped.
     pub(super) async fn follow(&self, mut position: Position) -> Result<Reply, Refusal> {
         let place = position.place;
@@ -69,14 +84,35 @@ impl Cluster<'_> {
         tail: Option<usize>,
         follows: bool,
     ) -> Result<Reply, Refusal> {
-        let mut reply =
-            self.read_logs(&mut Position { is_attached: false, place, out_bytes: 0, error_bytes: 0 })?;
-        for bytes in &mut reply.output {
-            let lines = bytes.split_inclusive(|&byte| byte == b'\n').rev().take(tail.unwrap_or(usize::MAX));
-            let kept: usize = lines.map(<[u8]>::len).sum();
-            bytes.drain(..bytes.len() - kept);
-        }
+        let mut reply = self.read_logs(&mut Position::start_of(place))?;
+        reply.output.iter_mut().for_each(|bytes| keep_tail(bytes, tail));
         reply.next.take_if(|_| !follows);
+        Ok(reply)
+    }
+
+    /// Compose prints both streams to its standard output.
+    pub(super) fn service_logs(
+        &mut self,
+        logs: &mut ServiceLogs,
+        tail: Option<usize>,
+        follows: bool,
+    ) -> Result<Reply, Refusal> {
+        let project = self.blueprint.compose.as_ref().expect("only a project has services");
+        let (mut reply, mut has_more) = (Reply::default(), false);
+        for position in &mut logs.positions {
+            let name = &project.services[position.place].container_name;
+            let name = name.strip_prefix(&format!("{}-", project.name)).unwrap_or(name);
+            let prefix = if logs.no_log_prefix { String::new() } else { format!("{name}  | ") };
+            let Reply { output, next, .. } = self.read_logs(position)?;
+            has_more |= next.is_some();
+            for mut bytes in output {
+                keep_tail(&mut bytes, tail);
+                reply.append(Reply::lines(
+                    String::from_utf8_lossy(&bytes).lines().map(|it| format!("{prefix}{it}")),
+                ));
+            }
+        }
+        reply.next = (follows && has_more).then(|| logs.script());
         Ok(reply)
     }
 
@@ -99,6 +135,12 @@ impl Cluster<'_> {
         reply.next = self.is_up(position.place).then(|| position.script());
         Ok(reply)
     }
+}
+
+fn keep_tail(bytes: &mut Vec<u8>, count: Option<usize>) {
+    let lines = bytes.split_inclusive(|&byte| byte == b'\n').rev().take(count.unwrap_or(usize::MAX));
+    let kept: usize = lines.map(<[u8]>::len).sum();
+    bytes.drain(..bytes.len() - kept);
 }
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);

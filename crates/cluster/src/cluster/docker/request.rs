@@ -1,5 +1,7 @@
 //! The part of Docker's command line that the stand-in carries out.
 
+mod compose;
+
 use std::net::Ipv4Addr;
 use std::num::ParseIntError;
 use std::ops::Range;
@@ -8,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use ovid_images::container::{Restart, signal};
 
+pub(super) use self::compose::{Compose, ComposeVerb, Run, Up};
 use super::template::Template;
 
 /// The stand-in for Docker under `ovid test`
@@ -17,16 +20,30 @@ pub(super) enum Request {
     #[command(flatten)]
     Plain(ContainerVerb),
     #[command(subcommand)]
-    Container(ContainerVerb),
+    Container(Prunable<ContainerVerb>),
     #[command(subcommand)]
     Network(NetworkVerb),
     #[command(flatten)]
     PlainImage(ImageVerb),
     #[command(subcommand)]
-    Image(ImageVerb),
+    Image(Prunable<ImageVerb>),
     Compose(Compose),
+    #[command(subcommand)]
+    System(PruneVerb),
+    #[command(subcommand)]
+    Volume(PruneVerb),
+    /// Continues `compose logs --follow`.
+    #[command(name = CONTINUE_LOGS, hide = true)]
+    ContinueLogs(ServiceLogs),
     #[command(alias = "info")]
     Version,
+}
+
+#[derive(Subcommand)]
+pub(super) enum Prunable<T: Subcommand> {
+    #[command(flatten)]
+    Other(T),
+    Prune(Prune),
 }
 
 #[derive(Subcommand)]
@@ -64,12 +81,18 @@ pub(super) enum ContainerVerb {
         #[arg(value_parser = tcp_port)]
         port: Option<u16>,
     },
+    Cp {
+        #[arg(short, long)]
+        quiet: bool,
+        source: String,
+        target: String,
+    },
     /// Continues `run` or `logs --follow` after the output that has been printed.
     #[command(name = CONTINUE, hide = true)]
     Continue(Position),
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(super) struct Position {
     /// Whether the command ends with the container's status
     #[arg(long = "attached")]
@@ -81,7 +104,7 @@ pub(super) struct Position {
 
 /// The verbs that Compose has too.
 #[derive(Subcommand)]
-pub(super) enum Change {
+pub(crate) enum Change {
     Start(Names),
     Stop(Stop),
     Restart(Stop),
@@ -98,23 +121,26 @@ pub(super) enum Change {
         force: bool,
         #[arg(short, long)]
         volumes: bool,
+        /// Only for Compose
+        #[arg(short, long)]
+        stop: bool,
         names: Vec<String>,
     },
 }
 
 #[derive(Args)]
-pub(super) struct Names {
+pub(crate) struct Names {
     pub(super) names: Vec<String>,
 }
 
 #[derive(Args)]
-pub(super) struct Stop {
+pub(crate) struct Stop {
     #[arg(short, long, alias = "time", value_parser = seconds)]
     pub(super) timeout: Option<Duration>,
     pub(super) names: Vec<String>,
 }
 
-#[derive(Args)]
+#[derive(Args, Default)]
 #[command(disable_help_flag = true)]
 pub(super) struct Create {
     #[arg(long)]
@@ -149,15 +175,15 @@ pub(super) struct Create {
 
 #[derive(Args)]
 #[group(skip)]
-pub(super) struct Exec {
+pub(crate) struct Exec {
     #[arg(short, long)]
     pub(super) interactive: bool,
     #[command(flatten)]
     pub(super) process: Process,
 }
 
-#[derive(Args)]
-pub(super) struct Process {
+#[derive(Args, Default)]
+pub(crate) struct Process {
     #[arg(short, long, value_parser = crate::cluster::mailbox::variable)]
     pub(super) env: Vec<(String, String)>,
     #[arg(short, long)]
@@ -170,7 +196,7 @@ pub(super) struct Process {
 }
 
 #[derive(Args)]
-pub(super) struct Listing {
+pub(crate) struct Listing {
     #[arg(short, long)]
     pub(super) all: bool,
     #[arg(short, long)]
@@ -214,6 +240,7 @@ pub(super) enum NetworkVerb {
     },
     #[command(alias = "list")]
     Ls(Listing),
+    Prune(Prune),
 }
 
 #[derive(Subcommand)]
@@ -239,71 +266,45 @@ pub(super) enum ImageVerb {
     },
 }
 
-#[derive(Args)]
-pub(super) struct Compose {
-    #[arg(short, long)]
-    pub(super) file: Vec<String>,
-    #[arg(short, long)]
-    pub(super) project_name: Option<String>,
-    #[command(subcommand)]
-    pub(super) verb: ComposeVerb,
+#[derive(Subcommand)]
+pub(super) enum PruneVerb {
+    Prune(Prune),
 }
 
-#[derive(Subcommand)]
-pub(super) enum ComposeVerb {
-    #[command(flatten)]
-    Change(Change),
-    Up {
-        #[arg(short, long, required_unless_present = "wait")]
-        detach: bool,
-        #[arg(long)]
-        wait: bool,
-        #[arg(long)]
-        build: bool,
-        #[arg(long)]
-        no_deps: bool,
-        names: Vec<String>,
-    },
-    Down {
-        #[arg(short, long)]
-        volumes: bool,
-        #[arg(long)]
-        remove_orphans: bool,
-        #[arg(short, long, value_parser = seconds)]
-        timeout: Option<Duration>,
-    },
-    Exec {
-        #[arg(short = 'T', long = "no-tty", alias = "no-TTY")]
-        no_tty: bool,
-        #[arg(long, default_value_t = 1)]
-        index: u32,
-        #[command(flatten)]
-        exec: Exec,
-    },
-    Ps {
-        #[arg(short, long, required = true)]
-        quiet: bool,
-        #[arg(short, long)]
-        all: bool,
-        names: Vec<String>,
-    },
-    Logs {
-        #[arg(long)]
-        no_color: bool,
-        #[arg(long)]
-        no_log_prefix: bool,
-        #[arg(short = 'n', long)]
-        tail: Option<usize>,
-        names: Vec<String>,
-    },
-    Port {
-        name: String,
-        port: u16,
-    },
-    Version,
+#[derive(Args)]
+pub(super) struct Prune {
+    /// Without it, Docker would ask
+    #[arg(short, long, required = true)]
+    force: bool,
+    #[arg(short, long)]
+    all: bool,
+    #[arg(long)]
+    pub(super) volumes: bool,
+}
+
+#[derive(Args)]
+pub(super) struct ServiceLogs {
+    #[arg(long)]
+    pub(super) no_log_prefix: bool,
+    #[arg(value_parser = position)]
+    pub(super) positions: Vec<Position>,
+}
+
+impl ServiceLogs {
+    /// Makes this the next request.
+    pub(super) fn script(&self) -> String {
+        let flag = if self.no_log_prefix { "--no-log-prefix" } else { "" };
+        let words =
+            self.positions.iter().map(|it| format!("{}:{}:{}", it.place, it.out_bytes, it.error_bytes));
+        format!("set -- {CONTINUE_LOGS} {flag} {}", words.collect::<Vec<_>>().join(" "))
+    }
 }
 
 impl Position {
+    pub(super) fn start_of(place: usize) -> Self {
+        Self { is_attached: false, place, out_bytes: 0, error_bytes: 0 }
+    }
+
     /// Makes this the next request.
     pub(super) fn script(&self) -> String {
         let flag = if self.is_attached { "--attached" } else { "" };
@@ -334,6 +335,14 @@ fn publication(text: &str) -> Result<(u16, u16), &'static str> {
     }
 }
 
+fn position(text: &str) -> Result<Position, &'static str> {
+    let numbers: Option<Vec<u64>> = text.split(':').map(|it| it.parse().ok()).collect();
+    let Some(&[place, out_bytes, error_bytes]) = numbers.as_deref() else {
+        return Err("expected a position");
+    };
+    Ok(Position { out_bytes, error_bytes, ..Position::start_of(place.try_into().unwrap_or(usize::MAX)) })
+}
+
 fn tcp_port(text: &str) -> Result<u16, &'static str> {
     text.trim_end_matches("/tcp").parse().ok().filter(|&port| port > 0).ok_or("expected one TCP port")
 }
@@ -344,7 +353,8 @@ fn seconds(text: &str) -> Result<Duration, ParseIntError> {
 
 /// The version whose messages the stand-in follows.
 pub(super) const VERSION: &str = "version 20.10.24, build ovid";
-const CONTINUE: &str = "ovid-continue";
+pub(super) const CONTINUE: &str = "ovid-continue";
+const CONTINUE_LOGS: &str = "ovid-continue-logs";
 
 #[cfg(test)]
 mod tests {

@@ -17,7 +17,7 @@ use crate::EPOCH_NS;
 use crate::capabilities::FOWNER;
 use crate::files::attributes::{DISK_DEVICE, MEMORY_DEVICE, Status};
 use crate::files::inode::{Attributes, Caller, Kind, READ, WRITE};
-use crate::files::mounts::MountInfo;
+use crate::files::tree::MountInfo;
 use crate::host::ProcessIds;
 use crate::host::paths::Target;
 use crate::host::procfs::{self, Procfs};
@@ -167,7 +167,7 @@ impl Stepper {
     /// The text of `mountinfo`, or else of `mounts`.
     pub(super) fn container_mounts(&self, is_detailed: bool) -> String {
         let mut text = String::new();
-        for (next, MountInfo { path, device, is_read_only }) in
+        for (next, MountInfo { path, device, is_read_only, is_executable }) in
             (23..).zip(self.storage.files.table().mount_table())
         {
             let path = path.to_string_lossy().replace(' ', "\\040");
@@ -180,7 +180,9 @@ impl Stepper {
                 _ if device == DISK_DEVICE => (next, "/dev/vda", "ext4", device),
                 _ => (next, "tmpfs", "tmpfs", device),
             };
-            let (parent, access) = (if path == "/" { 1 } else { 20 }, if is_read_only { "ro" } else { "rw" });
+            let parent = if path == "/" { 1 } else { 20 };
+            let access =
+                [if is_read_only { "ro" } else { "rw" }, if is_executable { "" } else { ",noexec" }].concat();
             let _ = if is_detailed {
                 writeln!(
                     text,

@@ -17,6 +17,7 @@ use crate::host::view::{Resolved, bytes};
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::calls::machine::JIFFY_NS;
+use crate::linux::interfaces::Interface;
 use crate::linux::priorities::Priorities;
 use crate::linux::processes::Relations;
 use crate::linux::setup::{MOUNT_INFO, MOUNTS};
@@ -247,9 +248,12 @@ impl Stepper {
             "route" => {
                 let head =
                     "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n";
-                let rows = self.interfaces[1..]
-                    .iter()
-                    .map(|it| format!("{}\t00000000\t00000000\t0001\t0\t0\t0\t00000000\t0\t0\t0\n", it.name));
+                let rows = self.interfaces[1..].iter().flat_map(Interface::routes).map(|route| {
+                    let [network, gateway, mask] = [Some(route.network), route.gateway, Some(route.mask)]
+                        .map(|it| it.map_or(0, |it| u32::from_ne_bytes(it.octets())));
+                    let flags = if route.gateway.is_some() { 3 } else { 1 };
+                    format!("eth0\t{network:08X}\t{gateway:08X}\t{flags:04}\t0\t0\t0\t{mask:08X}\t0\t0\t0\n")
+                });
                 return Some(rows.fold(head.to_owned(), |a, b| a + &b));
             }
             _ => return None,

@@ -44,6 +44,40 @@ int main(int count, char **words) {
     }
 }
 """
+# `near serve PATH` answers on a Unix socket, and `near dial PATH` asks it. `near watch FOLDER` prints the name of
+# the next new file. `near web` answers HTTP on port 80 with the status in /status.
+NEAR = r"""
+#include <netinet/in.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/inotify.h>
+#include <sys/un.h>
+#include <unistd.h>
+int main(int count, char **words) {
+    char text[999] = "";
+    int own = socket(count > 2 ? AF_UNIX : AF_INET, SOCK_STREAM, 0), on = 1;
+    struct sockaddr_un path = {AF_UNIX};
+    struct sockaddr_in port = {AF_INET, htons(80)};
+    if (count == 2) {
+        fscanf(fopen("/status", "r"), "%s", text);
+        setsockopt(own, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
+        if (bind(own, (void *)&port, sizeof port) || listen(own, 9)) return 1;
+        for (int peer; (peer = accept(own, NULL, NULL)) >= 0; close(peer))
+            if (read(peer, text + 9, 900) > 0) dprintf(peer, "HTTP/1.0 %s Status\r\n\r\n", text);
+    } else if (*words[1] == 'w') {
+        inotify_add_watch(own = inotify_init(), words[2], IN_CREATE);
+        return read(own, text, sizeof text) < 0 || puts(text + sizeof(struct inotify_event)) < 0;
+    }
+    strcpy(path.sun_path, words[2]);
+    if (*words[1] == 'd') {
+        if (connect(own, (void *)&path, sizeof path)) return puts("refused"), 9;
+        return read(own, text, 9) < 0 || puts(text) < 0;
+    }
+    if (bind(own, (void *)&path, sizeof path) || listen(own, 9)) return 1;
+    for (int peer; (peer = accept(own, NULL, NULL)) >= 0; close(peer)) write(peer, "pong", 4);
+}
+"""
+SHARING = Path(__file__).with_name("programs") / "sharing"
 SAME = '#!/bin/sh\n[ "$(echo $1)" = "$2" ] || { echo "expected <$2>, got <$1>"; exit 1; }\n'
 
 
@@ -55,6 +89,13 @@ def tools():
 
 def image(*layers, name="app", **config):
     return Image(name, tools(), *layers, **{"Cmd": ["agent", "serve"], **config})
+
+
+@functools.cache
+def sharer(name="sharer"):
+    """An image with the tools for shared files."""
+    layer = Layer().programs("cp", "echo", "flock", "ln", "mkfifo", "mv").compiled("/usr/bin/near", NEAR)
+    return image(layer.file("/seed/file", "sown\n").file("/usr/share/seed/file"), name=name)
 
 
 class WithImages(InFolder):

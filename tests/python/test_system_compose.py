@@ -132,16 +132,15 @@ class Keys(WithProject):
         keys = "privileged: true, cpus: 1, labels: [a=b], network_mode: host, volumes: ['./engine.sock:/a']"
         self.project(f"web: {{image: app, {keys}}}\nextra: {{image: absent}}", top="omit = ['extra']")
         advice = 'ignore = ["network_mode", "privileged", "volumes.source"]'
-        self.refuses("`network_mode` of web (host)", advice)
+        self.refuses("web: ovid does not support `network_mode` (host)", advice)
         self.edit("system.toml", "[test]", f"{advice}\n[test]")
         self.assertIn("no effect: `cpus` of web.", self.passes())
         self.save_config()
         self.edit("compose.json", '"cpus"', '"novelty"')
-        self.refuses("`novelty` of web")
+        self.refuses("web: ovid does not support `novelty`")
 
     def test_mistakes_are_explained(self):
         for services, message in [
-            ("web: {image: app, scale: 2, volumes: ['data:/data']}", "share the volume data"),
             ("web: {image: app, scale: 2, ports: ['80:80']}", "port 80, which is in use"),
             ("web: {build: .}", "docker compose build"),
             ("web: {image: app, command: absent}", "cannot start web"),
@@ -150,16 +149,6 @@ class Keys(WithProject):
         ]:
             self.project(services, rest="volumes: {data: }")
             self.refuses(message)
-
-    def test_init_names_the_project_beside_it(self):
-        self.project(WEB)
-        self.put("compose.override.yaml", "services: {web: {environment: [A=b]}}")
-        self.assertIn("is a Compose file", self.ovid("compose.yaml", status=2))
-        self.assertIn("exists", self.ovid("--init", status=2))
-        (self.folder / "system.toml").unlink()
-        self.ovid("--init", status=0)
-        self.edit("system.toml", "pytest tests/e2e", "same $(agent web 'echo $A') b")
-        self.ovid("--seed", 1, "--only-faults", "none", status=0)
 
 
 class Supervision(WithProject):

@@ -6,6 +6,7 @@ import json
 import lzma
 import os
 import shlex
+import shutil
 import subprocess
 import tarfile
 
@@ -87,7 +88,9 @@ class Images(WithImages):
         ]:
             save(self.folder / "images.tar", Image("app", layer), compress=True)
             self.refuses("system.toml:4: cannot unpack the image app from images.tar: layer 1 of 1", message)
-        self.assertEqual([path for path in self.cache.iterdir() if path.is_dir()], [])
+        self.assertEqual([path.name for path in self.cache.iterdir() if path.is_dir()], ["layers"])
+        self.ovid("--prune-images", 30, status=0)
+        self.assertEqual([path for path in self.cache.glob("layers/*") if path.is_dir()], [])
 
     def test_a_bad_archive_is_refused(self):
         self.system(top="images = ['images.tar']\nimage-limit = 1")
@@ -160,6 +163,38 @@ class Images(WithImages):
         text = "".join(run.communicate()[0] for run in runs)
         self.assertEqual(first_lines, 2 * ["waiting for another run that unpacks app\n"])
         self.assertEqual(([run.returncode for run in runs], text.count("layer 1 of")), ([0, 0], 1), text)
+
+    def test_images_share_their_layers_until_they_are_pruned(self):
+        self.system("same $(stat -c %h /usr/bin/agent) 1")
+        for mark in ["one", "two"]:
+            self.marked(mark)
+            self.assertEqual("layer 1 of 2, from the cache" in self.passes(), mark == "two")
+        old, new = sorted(self.cache.glob("*/root"), key=lambda root: (root / "mark").read_text())
+        self.assertTrue((old / "usr/bin/agent").samefile(new / "usr/bin/agent"))
+        os.utime(old.with_name("files.json"), (0, 0))
+        self.assertIn("Removed 1 of 2 images", self.ovid("--prune-images", 1, status=0))
+        self.assertEqual((old.exists(), len(list(self.cache.glob("layers/*/entries.json")))), (False, 2))
+        self.assertNotIn("unpacking", self.passes())
+        with new.with_name("files.json").open() as claim:
+            fcntl.flock(claim, fcntl.LOCK_SH)
+            self.assertIn("Removed 0 of 1", self.ovid("--prune-images", 0, status=0))
+        self.assertIn("Removed 1 of 1", self.ovid("--prune-images", 0, status=0))
+
+    def test_an_image_that_an_earlier_version_has_unpacked_is_used(self):
+        self.marked()
+        self.system()
+        self.passes()
+        shutil.rmtree(self.cache / "layers")
+        next(self.cache.glob("*/layers.txt")).unlink()
+        self.assertNotIn("unpacking", self.passes())
+
+    def test_an_index_without_manifests_and_a_name_with_a_digest(self):
+        files = contents(self.marked(), form="legacy")
+        write(self.folder / "images.tar", {**files, "index.json": b'{"schemaVersion":2,"manifests":null}'})
+        self.system()
+        self.passes()
+        self.system(name=f"other:1@sha256:{64 * 'a'}")
+        self.refuses("docker tag other:1@sha256:", "add other:1 with `docker save`")
 
     def test_the_calendar_starts_after_the_newest_build(self):
         for created, top, day in [

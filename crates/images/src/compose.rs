@@ -124,7 +124,7 @@ impl Project {
         let mut reader = Reader {
             settings,
             networks: Networks::read(&mut top, &name)?,
-            storage: Storage::read(&mut top)?,
+            storage: Storage::read(&mut top, settings)?,
             project: name,
         };
         let (mut services, mut inactive, pools) = (Vec::new(), Vec::new(), reader.networks.pools());
@@ -147,7 +147,7 @@ impl Project {
             let most = settings.containers_max;
             ensure!(services.len() <= most as usize, "a project can have at most {most} containers");
         }
-        leftovers::report(&document, &settings.ignored, failures)?;
+        leftovers::report(&document, &settings.ignored, failures, &inactive)?;
         ensure!(!services.is_empty(), "the project has no active service; `profiles` may add some");
         reader.networks.publish(&mut services)?;
         let levels = levels(&services)?;

@@ -127,7 +127,11 @@ impl Images {
         known.retain(|name| !name.starts_with("sha256:"));
         known.sort();
         known.dedup();
-        let known = if known.is_empty() { "no named image".to_owned() } else { listed(known) };
+        let known = match known.len() {
+            0 => "no named image".to_owned(),
+            1..=5 => listed(known),
+            count => format!("{count} others, such as {}", known[0]),
+        };
         let advice = match Reference::parse(name) {
             Reference { tagged, digest: Some(_) } => format!(
                 "Docker may save an image without its name if that has a digest, so run `docker tag {name} \

@@ -35,7 +35,7 @@ pub struct SystemArgs {
     #[arg(long, value_name = "SERVICES", value_delimiter = ',', conflicts_with_all = ["command", "init", "merge"])]
     pub(crate) omit: Vec<String>,
     /// Instead of testing, remove the images from the cache that have not been used for so many days
-    #[arg(long, value_name = "DAYS", exclusive = true)]
+    #[arg(long, value_name = "DAYS", conflicts_with_all = ["file", "command", "init", "merge"])]
     pub(crate) prune_images: Option<u16>,
     /// Stop at the first seed in which a suite fails, instead of measuring how often each test fails
     #[arg(long)]

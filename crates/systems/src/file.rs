@@ -142,7 +142,8 @@ impl System {
             && !self.test.has_checks()
             && self.test.drivers_max() == 1
             && self.test.drivers(0).iter().all(Driver::is_suite);
-        Choices { requests: !is_whole_test, faults: !self.faults().is_empty() }
+        let has_load = self.has_test() || self.has_workload();
+        Choices { requests: has_load && !is_whole_test, faults: !self.faults().is_empty() }
     }
 
     /// Whether a run is judged at its end too, and not only by its commands as they run.

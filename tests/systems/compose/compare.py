@@ -25,6 +25,7 @@ import debian_images
 from debian_images import CACHE, CHECKOUT
 
 sys.path.append(str(CHECKOUT / "tests" / "python"))
+import compose_support
 import images
 
 HERE = Path(__file__).resolve().parent
@@ -57,7 +58,7 @@ COMPARISONS = {
 
 
 def main() -> None:
-    parts = ["images", *COMPARISONS, "correct", "bug"]
+    parts = ["images", *COMPARISONS, "sharing", "order", "correct", "bug"]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("ovid", type=os.path.abspath)
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
@@ -73,6 +74,10 @@ def main() -> None:
         print(f"-- {part}", flush=True)
         if part == "images":
             build_images()
+        elif part == "sharing":
+            run_sharing_session()
+        elif part == "order":
+            compare_early_start(options.ovid)
         elif part == "correct":
             check_correct_shop(options.ovid, options.seeds)
         elif part == "bug":
@@ -105,6 +110,49 @@ def compare(ovid: str, comparison: Comparison) -> None:
     assert found == reference, f"these results differ: {sorted(found.items() ^ reference.items())}"
     assert report["shown"]["repeatable"], report["shown"]["text"]
     print(f"in both, {len(found) - len(failures)} tests pass and {len(failures)} fail")
+
+
+def run_sharing_session() -> None:
+    """tests/python/test_system_sharing.py runs the same session under ovid."""
+    with small_project() as folder:
+        shutil.copytree(compose_support.SHARING, folder, dirs_exist_ok=True)
+        docker("compose", "up", "--wait", folder=folder)
+        subprocess.run(["./session.sh"], cwd=folder, check=True)
+    print("the session passes under Docker")
+
+
+def compare_early_start(ovid: str) -> None:
+    """Computing takes no virtual time, so only a slow start shows that the application comes too early."""
+    work = "it=0; while [ $$it -lt 2000000 ]; do it=$$((it + 1)); done"
+    services = {
+        "db": {"image": "sharer", "command": ["sh", "-c", f"{work}; exec agent serve"]},
+        "app": {
+            "image": "sharer",
+            "command": ["sh", "-c", "sleep 0.2; agent db id && exec agent serve"],
+            "depends_on": ["db"],
+        },
+    }
+    with small_project() as folder:
+        (folder / "compose.yaml").write_text(json.dumps({"name": "order", "services": services}))
+        docker("compose", "up", "--detach", folder=folder)
+        status = subprocess.check_output(["docker", "wait", "order-app-1"], text=True, timeout=60)
+        assert status == "9\n", f"under Docker, the application gave {status}"
+        report, _ = under_ovid(ovid, folder, "--only-faults=none", "--seeds=3", status=1)
+    assert "app depends on the order" in report["shown"]["text"], report["shown"]["text"]
+    print("in both, the application exits because its database is late")
+
+
+@contextlib.contextmanager
+def small_project() -> Iterator[Path]:
+    """A folder with the image `sharer`, which Docker has too. Its project is removed at the end."""
+    with tempfile.TemporaryDirectory() as top:
+        folder = Path(top, "project")
+        folder.mkdir()
+        docker("load", "--input", str(images.save(folder / "images.tar", compose_support.sharer())))
+        try:
+            yield folder
+        finally:
+            docker("compose", "down", "--volumes", "--timeout=0", folder=folder)
 
 
 def check_correct_shop(ovid: str, seeds: int) -> None:

@@ -36,8 +36,8 @@ impl<'a> Context<'a> {
             self.spawn(self.clone().start_at_pace(*id));
         }
         self.await_readiness(give_up).await?;
-        if self.cluster().startup.has_setback() {
-            // It may have hit a server that had been ready.
+        let mut confirmed = 0;
+        while self.await_relapse(&mut confirmed).await {
             self.await_readiness(give_up).await?;
         }
         self.conclude_start().await;

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::boot::POLL_INTERVAL;
 use super::tasks::Context;
-use super::{Cluster, News};
+use super::{Cluster, FOREVER, News};
 use crate::hosts::CONTROL;
 use crate::properties::{self, Kind};
 
@@ -41,10 +41,18 @@ impl Context<'_> {
 
     /// Call this when the servers are ready for the first time.
     pub(super) async fn survey_ports(&self) {
+        self.await_first_ports().await;
         let (blueprint, end) = (self.blueprint(), self.now() + WARM_UP);
         self.cluster().begin_probing();
         for (&outer, &(id, inner)) in &blueprint.layout.published {
             if !self.cluster().is_open(id, inner) {
+                let note = format!(
+                    "{} has not opened its port {inner}, so that is not checked.",
+                    blueprint.name(id)
+                );
+                let mut cluster = self.cluster();
+                let is_due = !cluster.is_idle(id);
+                cluster.seen.notes.extend(is_due.then_some(note));
                 continue;
             }
             let mut status = None;
@@ -64,6 +72,25 @@ impl Context<'_> {
                 }));
             }
             cluster.probes.push(Probe { id, outer, inner, status: status.filter(|&it| it < 500) });
+        }
+    }
+
+    /// A service that opens none of its published ports has not started, unless its health check says so.
+    async fn await_first_ports(&self) {
+        let end = self.now() + self.blueprint().progress_timeout;
+        loop {
+            let Some((id, ports)) = self.cluster().find_closed_service() else { return };
+            if self.now() >= end {
+                let text = format!(
+                    "{} runs, but has not opened a port that it publishes ({ports}). It may hang, or listen on \
+                     127.0.0.1 or on another port. If that is intended, give it a `healthcheck`, or set \
+                     probe-ports = false in the file from `ovid test --init`.",
+                    self.blueprint().name(id)
+                );
+                self.cluster().tell(News::Failed(text));
+                self.sleep_until(FOREVER).await;
+            }
+            self.sleep_until(self.now() + 4 * POLL_INTERVAL).await;
         }
     }
 
@@ -93,7 +120,7 @@ impl Context<'_> {
         let request = format!(
             "GET / HTTP/1.1\r\nHost: localhost:{port}\r\nUser-Agent: ovid\r\nConnection: close\r\n\r\n"
         );
-        let (engine, end) = (self.cluster().engine.clone(), self.now() + TIMEOUT);
+        let (end, engine) = (self.now() + TIMEOUT, self.cluster().engine.clone());
         let mut exchange = engine.call(port, move |engine| {
             engine.begin_exchange(CONTROL, (Ipv4Addr::LOCALHOST, port).into(), request.as_bytes())
         });
@@ -135,6 +162,16 @@ impl Cluster<'_> {
                 format!("{} {} again", self.blueprint.name(server.id), ovid_agent::text::listed(claims));
             properties::observe(&mut self.seen.properties, &name, Kind::Always, Some(true));
         }
+    }
+
+    /// A running service without a health check whose published ports are all closed, and their list.
+    fn find_closed_service(&self) -> Option<(u32, String)> {
+        self.blueprint.servers.iter().filter(|it| self.is_running(it.id)).find_map(|server| {
+            let service = server.service.as_ref().filter(|it| it.container.health.is_none())?;
+            let ports: Vec<_> = service.ports.iter().map(|&(_, inner)| inner).collect();
+            let is_closed = !ports.is_empty() && !ports.iter().any(|&port| self.is_open(server.id, port));
+            is_closed.then(|| (server.id, ovid_agent::text::listed(ports)))
+        })
     }
 
     /// The page shows only the hosts that have started.

@@ -21,7 +21,7 @@ use crate::observations::Crashes;
 /// The state of a server since its latest start.
 #[derive(Default)]
 pub(crate) struct Status {
-    started_at: Time,
+    pub(super) started_at: Time,
     /// Whether others were down, cut off or still starting then.
     was_disturbed: bool,
     has_run_hooks: bool,

@@ -51,7 +51,7 @@ impl Cluster<'_> {
             );
             let result = self.engine.try_call(key, move |engine| engine.start(host, program.clone()));
             if self.container(host).is_some() {
-                result.with_context(|| format!("cannot start {}", self.nodes[&host].name))?;
+                result.with_context(|| format!("cannot start {} from its image", self.nodes[&host].name))?;
             } else {
                 result?;
             }

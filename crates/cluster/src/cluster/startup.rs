@@ -44,6 +44,8 @@ pub(crate) struct Startup {
 struct Setback {
     id: u32,
     at: Time,
+    /// How long the service had run.
+    lifetime: Duration,
     text: String,
     misses: Vec<Miss>,
     /// Whether the service has not been started again yet.
@@ -85,6 +87,17 @@ impl Context<'_> {
         Ok(())
     }
 
+    /// Gives the services that have had a setback the time to fail again, since one can look ready just
+    /// before it does. Returns whether there were more setbacks than `confirmed`.
+    pub(super) async fn await_relapse(&self, confirmed: &mut usize) -> bool {
+        let lifetimes: Vec<_> = self.cluster().startup.setbacks.iter().map(|it| it.lifetime).collect();
+        let Some(&longest) = lifetimes[*confirmed..].iter().max() else { return false };
+        *confirmed = lifetimes.len();
+        self.sleep_until(self.now() + longest + QUIET).await;
+        self.cluster().renew_deadline();
+        true
+    }
+
     /// Call this when all servers are ready. It returns only if none has had a setback.
     pub(super) async fn conclude_start(&self) {
         if self.cluster().end_slow_starts() {
@@ -100,7 +113,7 @@ impl Context<'_> {
     pub(super) async fn await_second_chance(&self, id: u32) {
         let is_own = |it: &Setback| it.id == id && it.is_open;
         let Some(place) = self.cluster().startup.setbacks.iter().position(is_own) else { return };
-        let (mut marks, mut since) = (self.cluster().status(id).earlier_marks.clone(), self.now());
+        let (mut since, mut marks) = (self.now(), self.cluster().status(id).earlier_marks.clone());
         let earlier_count = marks.len();
         loop {
             self.sleep_until(self.now() + POLL_INTERVAL).await;
@@ -248,7 +261,9 @@ impl Cluster<'_> {
 
     fn add_setback(&mut self, id: u32, text: String, is_open: bool) {
         self.end_slow_starts();
-        let setback = Setback { id, at: self.engine.now(), text, misses: self.misses(id), is_open };
+        let at = self.engine.now();
+        let lifetime = at.since(self.status(id).started_at);
+        let setback = Setback { id, at, lifetime, text, misses: self.misses(id), is_open };
         self.startup.setbacks.push(setback);
     }
 

@@ -19,11 +19,14 @@ pub(super) fn read(settings: &Settings<'_>) -> anyhow::Result<(Value, PathBuf)> 
     for path in &files {
         ensure!(path.is_file(), "there is no file {}", path.display());
     }
-    let is_saved = files.len() == 1 && first.extension().is_some_and(|it| it.eq_ignore_ascii_case("json"));
+    let is_saved = is_saved(settings);
     let text = if is_saved {
         read_text(first).with_context(|| format!("cannot read {}", first.display()))?
     } else {
-        ask_compose(settings)?
+        let (text, warnings) = ask_compose(settings, None)?;
+        let warnings = warnings.lines().filter(|it| !it.contains("`version` is obsolete"));
+        warnings.for_each(|line| print_note(&printable(line, "")));
+        text
     };
     // Compose doubles every dollar sign, so that its output is a Compose file again.
     let mut document: Value = serde_json::from_str(&text.replace("$$", "$"))
@@ -32,6 +35,21 @@ pub(super) fn read(settings: &Settings<'_>) -> anyhow::Result<(Value, PathBuf)> 
     let folder = parent(first).canonicalize()?;
     relocation::make_relative(&mut document, &folder, is_saved);
     Ok((document, folder))
+}
+
+/// A variable from the environment, or else from the files that Compose reads.
+pub(super) fn variable(settings: &Settings<'_>, name: &str) -> Option<String> {
+    let is_plain = name.len() < 256 && name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
+    std::env::var(name).ok().or_else(|| {
+        let question = (is_plain && !is_saved(settings)).then(|| format!("x-ovid: '${{{name}?}}'"))?;
+        let (text, _) = ask_compose(settings, Some(&question)).ok()?;
+        Some(serde_json::from_str::<Value>(&text).ok()?["x-ovid"].as_str()?.replace("$$", "$"))
+    })
+}
+
+fn is_saved(settings: &Settings<'_>) -> bool {
+    settings.prepared.is_some()
+        || matches!(&settings.files[..], [file] if file.extension().is_some_and(|it| it.eq_ignore_ascii_case("json")))
 }
 
 /// PowerShell redirects into UTF-16.
@@ -50,20 +68,19 @@ fn read_text(path: &Path) -> anyhow::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-fn ask_compose(settings: &Settings<'_>) -> anyhow::Result<String> {
+/// Returns the configuration and the warnings. `addition` is the text of a further file.
+fn ask_compose(settings: &Settings<'_>, addition: Option<&str>) -> anyhow::Result<(String, String)> {
     let files: Vec<_> = settings.files.iter().map(|path| path.to_string_lossy()).collect();
     let mut arguments: Vec<_> = files.iter().flat_map(|path| ["--file", path]).collect();
+    arguments.extend(addition.iter().flat_map(|_| ["--file", "-"]));
     arguments.extend(settings.profiles.iter().flatten().flat_map(|name| ["--profile", name]));
     let env_files: Vec<_> = settings.env_files.iter().map(|path| path.to_string_lossy()).collect();
     arguments.extend(env_files.iter().flat_map(|path| ["--env-file", path]));
     arguments.extend(["config", "--format", "json"]);
     let mut failures = String::new();
     for program in [&["docker", "compose"][..], &["docker-compose"], &["podman", "compose"]] {
-        match tools::output(&[program, &arguments].concat()) {
-            Ok((text, warnings)) => {
-                warnings.lines().for_each(|line| print_note(&printable(line, "")));
-                return Ok(text);
-            }
+        match tools::output_for(&[program, &arguments].concat(), addition.unwrap_or_default()) {
+            Ok(output) => return Ok(output),
             Err(error) => {
                 let why = format!("{error:#}");
                 // Docker without the plugin prints its whole help.

@@ -14,6 +14,7 @@ pub(super) fn report(
     document: &Value,
     ignored: &[&str],
     failures: Vec<(String, anyhow::Error)>,
+    inactive: &[String],
 ) -> anyhow::Result<()> {
     let mut uses = Uses::new();
     for (section, value) in document.as_object().into_iter().flatten().filter(|it| !it.0.starts_with("x-")) {
@@ -41,7 +42,13 @@ pub(super) fn report(
     }
     let mut refusals = SortedMap::<_, Vec<_>>::new();
     for (key, (owner, value)) in uses.iter().flat_map(|(key, all)| all.iter().map(move |it| (key, it))) {
-        refusals.entry(owner.clone()).or_default().push(format!("`{key}`{value}"));
+        let text = match key.as_str() {
+            "volumes.source" => format!("a bind of the machine's kernel or daemons{value}"),
+            "devices.source" => format!("`devices`{value}"),
+            "devices.target" | "devices.permissions" if uses.contains_key("devices.source") => continue,
+            _ => format!("`{key}`{value}"),
+        };
+        refusals.entry(owner.clone()).or_default().push(text);
     }
     let mut lines: SortedMap<_, _> = refusals
         .into_iter()
@@ -54,14 +61,19 @@ pub(super) fn report(
     }
     let services: Vec<_> = lines.keys().filter(|&name| document["services"].get(name).is_some()).collect();
     let mut text: Vec<_> = lines.iter().map(|(owner, why)| format!("  {owner}: {why}")).collect();
-    if !services.is_empty() {
+    let count = document["services"].as_object().map_or(0, serde_json::Map::len) - inactive.len();
+    if (1..count).contains(&services.len()) {
         let flag = services.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(",");
         text.push(format!(
             "To test the rest, pass --omit {flag}, or add omit = {services:?} to the system file."
         ));
     }
     if !uses.is_empty() {
-        text.push(format!("To run without those keys, add ignore = {:?}.", uses.keys().collect::<Vec<_>>()));
+        let keys = uses.keys().map(|it| if it.starts_with("devices.") { "devices" } else { it });
+        let keys: Vec<_> = keys.collect::<SortedSet<_>>().into_iter().collect();
+        text.push(format!(
+            "To run without those keys, add ignore = {keys:?} to the system file, which `ovid test --init` writes."
+        ));
     }
     bail!("a part of the project cannot run:\n{}", text.join("\n"))
 }

@@ -7,8 +7,8 @@ use anyhow::{Context as _, bail, ensure};
 use ovid_agent::sorted::SortedMap;
 use ovid_engine::{MountSource, RootMount, Share};
 
-use super::Service;
 use super::fields::Fields;
+use super::{Service, Settings, config};
 use crate::container::{Bind, Container};
 
 #[derive(Default)]
@@ -25,11 +25,12 @@ pub(super) struct Storage {
 enum Content {
     File(PathBuf),
     Text(String),
-    Variable(String),
+    /// The name of a variable that is not set.
+    Unset(String),
 }
 
 impl Storage {
-    pub(super) fn read(top: &mut Fields<'_>) -> anyhow::Result<Self> {
+    pub(super) fn read(top: &mut Fields<'_>, settings: &Settings<'_>) -> anyhow::Result<Self> {
         let mut storage = Self::default();
         for (name, mut volume) in top.entries("volumes")? {
             let options = volume.find("driver_opts.o").and_then(|it| it.as_str()).unwrap_or_default();
@@ -45,11 +46,13 @@ impl Storage {
                 volume.leave("driver", driver);
             }
         }
+        let look_up =
+            |name: String| config::variable(settings, &name).map_or(Content::Unset(name), Content::Text);
         for (section, _) in SECTIONS {
             for (name, mut fields) in top.entries(section)? {
                 let content = (fields.take("file")?.map(Content::File))
                     .or(fields.take("content")?.map(Content::Text))
-                    .or(fields.take("environment")?.map(Content::Variable));
+                    .or(fields.take("environment")?.map(look_up));
                 storage.contents.extend(content.map(|content| ((section, name), content)));
             }
         }
@@ -86,12 +89,13 @@ impl Storage {
     pub(super) fn finish(&self, services: &mut [&mut Service]) -> anyhow::Result<()> {
         for place in 0..services.len() {
             for entry in self.borrowings.get(&services[place].name).into_iter().flatten() {
-                let (name, mode) = entry.split_once(':').unwrap_or((entry, ""));
+                // Compose 5 does not pass the mode on to Docker, so a project may have come to rely on that.
+                let name = entry.split(':').next().unwrap_or_default();
                 let lender = services.iter_mut().find(|it| it.name == name);
                 let lender = lender
                     .with_context(|| format!("`volumes_from` names {entry}, which is no active service"))?;
                 let (mounts, binds) = lend(lender);
-                borrow(Arc::make_mut(&mut services[place].container), mounts, binds, mode == "ro");
+                borrow(Arc::make_mut(&mut services[place].container), mounts, binds);
             }
         }
         // Docker fills a volume from the image of each new container, as long as the volume is empty.
@@ -188,8 +192,9 @@ impl Storage {
                 return Ok(());
             }
             Some(Content::Text(text)) => text.clone(),
-            Some(Content::Variable(variable)) => std::env::var(variable)
-                .with_context(|| format!("`{section}.{name}` needs {variable} in the environment of ovid"))?,
+            Some(Content::Unset(variable)) => {
+                bail!("`{section}.{name}` needs the variable {variable}, which is not set")
+            }
             None => bail!("`{section}.{name}` needs a `file`, an `environment` or a `content`"),
         };
         let mut mount = RootMount::new(target, MountSource::Text { bytes: text.into(), mode });
@@ -212,18 +217,11 @@ fn lend(service: &mut Service) -> (Vec<RootMount>, Vec<Bind>) {
     (volumes.cloned().collect(), container.binds.clone())
 }
 
-fn borrow(container: &mut Container, mounts: Vec<RootMount>, binds: Vec<Bind>, is_read_only: bool) {
-    for mut mount in mounts {
-        mount.is_read_only |= is_read_only;
-        if !container.has_mount_at(&mount.path) {
-            container.root.mounts.push(mount);
-        }
-    }
-    for bind in binds {
-        if !container.has_mount_at(&bind.target) {
-            container.binds.push(Bind { is_read_only: bind.is_read_only || is_read_only, ..bind });
-        }
-    }
+fn borrow(container: &mut Container, mut mounts: Vec<RootMount>, mut binds: Vec<Bind>) {
+    mounts.retain(|it| !container.has_mount_at(&it.path));
+    binds.retain(|it| !container.has_mount_at(&it.target));
+    container.root.mounts.extend(mounts);
+    container.binds.extend(binds);
 }
 
 /// Whether a bind is meant to reach the machine's kernel or one of its daemons.

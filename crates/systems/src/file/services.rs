@@ -82,6 +82,9 @@ pub(super) fn project(
             None => Ok(None),
         };
     };
+    if let Some(item) = top.get("env-files").filter(|_| permissions.compose.is_some()) {
+        return Err(item.mistake("`env-files` has no effect in a lab, where Compose reads only .env"));
+    }
     let mut omitted = texts(top, "omit")?.unwrap_or_default();
     omitted.extend(permissions.omitted.iter().map(String::as_str));
     let settings = Settings {

@@ -30,7 +30,7 @@ impl Cluster<'_> {
             self.apply_endpoints(place);
             self.apply_detours();
             let [name, former] = [id, self.docker.containers[other].host].map(|it| self.blueprint.name(it));
-            self.annotate(None, &format!("{name} gets the address {address}, since {former} is down"));
+            self.annotate(None, &format!("{name} gets the address {address}, which {former} has had"));
         }
         self.write_addresses(id)
     }

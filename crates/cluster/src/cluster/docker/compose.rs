@@ -164,7 +164,11 @@ impl Context<'_> {
         };
         let like = self.cluster().docker.containers[place].host;
         let created = self.cluster().create_container(&create, Some(like));
-        self.run_created(created, run.rm, run.detach).await
+        self.run_created(created, run.rm, run.detach).await.map_err(|refusal| match refusal {
+            // Compose has only this status for its own errors.
+            Refusal::Client(_, why) => Refusal::Client(1, why),
+            other => other,
+        })
     }
 
     /// Starts those that are down, in the order of the `depends_on` among them.

@@ -45,9 +45,39 @@ class OperatorTest(AgentCase):
             file.write_text(json.dumps(entries))
             self.assertEqual(kv(agent, "import", str(file)).returncode, status, entries)
         self.assertEqual(
-            json.loads(self.ok(kv(agent, "export"))),
-            [{"key": "a", "flags": 7, "value": "aGk="}, {"key": "b", "flags": 0, "value": ""}],
+            [{**entry, "check": len(entry["check"])} for entry in json.loads(self.ok(kv(agent, "export")))],
+            [
+                {"key": "a", "flags": 7, "value": "aGk=", "check": 8},
+                {"key": "b", "flags": 0, "value": "", "check": 8},
+            ],
         )
+
+    def test_a_damaged_file_is_refused_and_one_without_checksums_is_not(self) -> None:
+        (agent,) = self.voters(1)
+        file = self.folder / "keys.json"
+        agent.request("PUT", "catalog/register", {"Node": "far", "Address": "192.0.2.1"})
+        for save, load, field, changes in [
+            (["backup", "-"], "restore", "sha256", [("192.0.2.1", "192.0.2.3"), ('"index": ', '"index": 1')]),
+            (["export"], "import", "check", []),
+        ]:
+            agent.request("PUT", "kv/limit", 100000)
+            text = self.ok(kv(agent, *save))
+            agent.request("PUT", "kv/limit", 1)
+            for change in [
+                ("MTAwMDAw", "OTAwMDAw"),
+                ("limit", "mimit"),
+                ('"flags": 0', '"flags": 1'),
+                *changes,
+            ]:
+                file.write_text(text.replace(*change))
+                self.assertIn("is damaged", kv(agent, load, str(file)).stderr, change)
+            self.assertEqual(agent.request("GET", "kv/limit?raw"), (200, 1))
+            file.write_text(json.dumps(json.loads(text), sort_keys=True))
+            self.ok(kv(agent, load, str(file)))
+            self.assertEqual(agent.request("GET", "kv/limit?raw"), (200, 100000))
+            file.write_text(text.replace("MTAwMDAw", "OTAwMDAw").replace(field, "unknown"))
+            self.ok(kv(agent, load, str(file)))
+            self.assertEqual(agent.request("GET", "kv/limit?raw"), (200, 900000))
 
     def test_a_stale_read_without_a_leader_reports_its_age(self) -> None:
         survivor, other = self.voters(2)

@@ -11,6 +11,12 @@ EAGER = "web: {image: app, command: \"sh -c 'agent db id && exec agent serve'\",
 CHECKED = "depends_on: {db: {condition: service_healthy}}"
 # Its answer to any request has the status that /status has.
 WEB = 'web: {image: sharer, ports: ["8080:80"], command: "sh -c \'%s; exec near web\'"}\n'
+# It looks up the address of `app` only once.
+PROXY = """
+until hosts=$(agent app 'cat /etc/hosts'); do sleep 1; done
+set -- $hosts; shift $(($# - 2)); echo 200 >/status
+while sleep 1; do agent $1 id >/dev/null && echo 200 >/new || echo 502 >/new; mv /new /status; done &
+"""
 
 
 class Starts(WithProject):
@@ -98,6 +104,15 @@ class WithoutTest(WithProject):
         text = self.ovid("--seeds", 4, status=0)
         self.assertIn("web runs, answers `GET /` on port 8080 with 2xx again", text)
         self.assertNotIn(" 0 requests", text)
+
+    def test_a_proxy_that_keeps_an_address_is_found_and_named(self):
+        store = "store: {image: app, command: sleep 9999}\napp: {image: app, depends_on: [store]}\n"
+        self.project(
+            store + (WEB % ". /proxy").replace("ports", "volumes: [./proxy:/proxy], depends_on: [app], ports")
+        )
+        self.put("proxy", PROXY)
+        text = self.ovid("--seeds", 40, "--shrink-limit", 0, status=1)
+        self.assertIn("web connects to port 80 of store, which refuses. app has that port", text)
 
     def test_a_service_must_open_one_of_its_published_ports(self):
         self.project("web: {image: app, ports: ['8080:81']}")

@@ -239,6 +239,7 @@ impl Agent for Gossip {
     fn vitals(&self, vitals: &mut Vitals) {
         self.quorum.add_vitals(vitals);
         self.overlays.iter().for_each(|overlay| consul::add_vitals(&overlay.directory, vitals));
+        self.overlays.iter().for_each(|overlay| overlay.handlers.add_vitals(vitals));
     }
 
     fn set_process_vitals(&mut self, vitals: &Vitals) {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::copy_on_write::CopyOnWriteFile;
 use super::files::{Files, Folder};
 use super::replay::{Fault, Replay, Tail};
-use super::segments::{End, NO_STATE, name_of, numbers, replay_segment};
+use super::segments::{End, NO_STATE, durable, name_of, numbers, replay_segment};
 use super::{rows, slots};
 
 /// The contents of a store's folder.
@@ -116,9 +116,15 @@ impl Inspection {
             let used = replay_segment(&folder, &file, number, &mut replay)?;
             seen.push((number, used, folder.len(&file)?));
         }
-        let (segment, _, len) = seen.last().copied().unwrap_or_default();
+        let (segment, used, len) = seen.last().copied().unwrap_or_default();
         // A running server may have changed its last segment since the folder was listed.
-        let tail = End { segment, len }.finish(&mut replay, End::recorded(&names).filter(|_| !in_use));
+        let durable = durable::recorded(&folder, Folder::open_to_read)?.filter(|_| !in_use);
+        let tail = End { segment, len }.finish(
+            &mut replay,
+            used,
+            End::recorded(&names).filter(|_| !in_use),
+            durable,
+        );
         let state = state_of(&folder, &names, &replay)?;
         let mut faults: Vec<String> = replay.faults.iter().map(Fault::to_string).collect();
         let has_rows = names.iter().any(|name| name == rows::NAME) && !in_use;

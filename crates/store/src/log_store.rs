@@ -319,6 +319,14 @@ impl<F: Files> LogStore<F> {
         Ok(self.last)
     }
 
+    /// Syncs the record of how far the log is durable, which reveals a later loss of the log's end. Call this
+    /// about once per second, and before the store is dropped.
+    pub fn secure_end(&mut self) -> Result<(), StoreError> {
+        self.check_not_failed()?;
+        let done = self.log.secure_end();
+        self.fail_on_error(done)
+    }
+
     /// Executes a read, which sees all earlier writes. Returns `None` for `Read::EndRows`, which has no
     /// response, and for a request that asks for a snapshot chunk out of order.
     pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {

@@ -5,6 +5,7 @@
 //! torn write. A segment's file gets its final name once its header is durable. A torn tail is never
 //! overwritten in place. Instead, the file is truncated and then extended with zeros.
 
+pub(super) mod durable;
 mod end;
 mod failed_sync;
 mod sizes;
@@ -15,6 +16,7 @@ use std::io;
 use bytes::Bytes;
 use ovid_agent::{Entry, Index};
 
+use self::durable::Durable;
 pub(super) use self::end::End;
 pub(super) use self::sizes::Sizes;
 use super::files::{Files, Folder};
@@ -40,6 +42,7 @@ pub(super) struct Segments<F: Files> {
     /// Encoded items that have not been written to the last segment yet.
     buffer: Vec<u8>,
     sizes: Sizes,
+    durable: Durable<F::File>,
 }
 
 #[derive(Debug)]
@@ -88,6 +91,7 @@ impl<F: Files> Segments<F> {
             log.mark_unreported_loss()?;
         }
         log.repair_end(tail)?;
+        log.record_durable_end()?;
         Ok((log, report))
     }
 
@@ -108,8 +112,9 @@ impl<F: Files> Segments<F> {
                 replay_segment(&files, &file, number, &mut replay).map_err(file_error("read", &name))?;
             all.push_back(Segment { number, file, used, synced: used, len, blocks_written: used });
         }
-        let (segment, len) = all.back().map_or((0, 0), |last| (last.number, last.len));
-        let tail = End { segment, len }.finish(&mut replay, End::recorded(names));
+        let (segment, used, len) = all.back().map_or((0, 0, 0), |last| (last.number, last.used, last.len));
+        let durable = durable::recorded(&files, open).map_err(file_error("read", durable::NAME))?;
+        let tail = End { segment, len }.finish(&mut replay, used, End::recorded(names), durable);
         let report = OpenReport {
             new: all.is_empty(),
             torn_bytes: if let Tail::Torn(bytes) = tail { bytes } else { 0 },
@@ -117,8 +122,9 @@ impl<F: Files> Segments<F> {
         };
         let Replay { map, seq, installs, version, state, suspect, state_unsure: unsure, .. } = replay;
         let version = version.max(NO_STATE);
-        let buffer = Vec::new();
-        let log = Self { files, all, map, seq, installs, version, state, suspect, unsure, buffer, sizes };
+        let (buffer, durable) = (Vec::new(), Durable::CLOSED);
+        let log =
+            Self { files, all, map, seq, installs, version, state, suspect, unsure, buffer, sizes, durable };
         Ok((log, report, tail))
     }
 
@@ -272,8 +278,19 @@ impl<F: Files> Segments<F> {
     /// Makes all writes durable.
     pub(super) fn sync(&mut self) -> Result<(), FileError> {
         self.write_out()?;
-        let unsynced = self.all.back_mut().filter(|last| last.synced < last.used);
-        unsynced.map_or(Ok(()), |last| last.sync(&self.files))
+        let Some(last) = self.all.back_mut().filter(|last| last.synced < last.used) else { return Ok(()) };
+        last.sync(&self.files)?;
+        self.record_durable_end()
+    }
+
+    /// Makes the record of the durable end itself survive a power loss.
+    pub(super) fn secure_end(&mut self) -> Result<(), FileError> {
+        self.durable.sync(&self.files)
+    }
+
+    fn record_durable_end(&mut self) -> Result<(), FileError> {
+        let end = End { segment: self.last().number, len: self.last().synced };
+        self.durable.record(&self.files, end)
     }
 
     /// Reads consecutive entries in `from..=upto`, up to `bytes_max` bytes. Returns at least one entry if

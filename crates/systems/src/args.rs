@@ -116,9 +116,10 @@ pub struct SystemArgs {
     /// flag
     #[arg(long, value_name = "COUNT")]
     pub(crate) holds: Option<u64>,
-    /// The most crash points to try one by one in every third seed of a search
-    #[arg(long, value_name = "COUNT", default_value_t = 20)]
-    pub(crate) crash_points: usize,
+    /// The most crash points to try one by one in every third seed of a search [default: 20, or 0 for a
+    /// Compose project without a test]
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) crash_points: Option<usize>,
     /// Crash the servers at this point of the seed, as fault 0. A search prints this flag
     #[arg(long, value_name = "POINT", requires = "seed", conflicts_with = "seeds")]
     pub(crate) crash_point: Option<u64>,
@@ -273,13 +274,13 @@ impl SystemArgs {
         }
     }
 
-    pub(crate) fn search(&self) -> Seeds {
+    pub(crate) fn search(&self, system: &System) -> Seeds {
         Seeds {
             first: self.seed.unwrap_or(1),
             count: self.seed_count(),
             shard: self.shard,
             budget: self.budget.map(|seconds| Duration::from_secs(seconds.into())),
-            crash_points_max: self.crash_points,
+            crash_points_max: self.crash_points.unwrap_or(if system.only_probes() { 0 } else { 20 }),
             repeats_failure: !self.for_grader,
             // With a log of system calls, even a valid run is shown.
             repeats_last: self.syscall_log,

@@ -131,6 +131,11 @@ impl System {
         !self.test.commands.is_empty()
     }
 
+    /// Whether its only test is that the services recover.
+    pub(crate) fn only_probes(&self) -> bool {
+        self.probes_ports && !self.has_test() && !self.has_workload()
+    }
+
     /// Whether it only runs a suite, without servers or faults.
     pub(crate) fn is_plain_suite(&self) -> bool {
         self.test.suite.is_some() && self.choices() == Choices { requests: false, faults: false }

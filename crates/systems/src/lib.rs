@@ -131,7 +131,7 @@ fn with_session<T>(
 /// Also publishes the outcome.
 fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validity> {
     let system = session.subject;
-    let (seeds, Shard { index, count }) = (args.search(), args.shard);
+    let (seeds, Shard { index, count }) = (args.search(system), args.shard);
     ensure!(seeds.own_count() > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
     let summarise = |run: &Recording, crash_points| Summary::of(args, system, run, crash_points);
 

@@ -116,7 +116,9 @@ fn an_export_is_complete_and_users_get_only_their_own_data() {
     );
     let last = all.iter().rfind(|line| line["type"] == "message").expect("a message");
     assert_eq!((&last["from"], &last["deleted"], &last["number"]), (&json!("carl"), &json!(true), &json!(2)));
-    let end = json!({"type": "end", "users": 2, "conversations": 2, "messages": written.len() + 2});
+    let sum = all.last().and_then(|end| end["sha256"].as_str()).expect("a checksum");
+    let end =
+        json!({"type": "end", "users": 2, "conversations": 2, "messages": written.len() + 2, "sha256": sum});
     assert_eq!(all.last(), Some(&end));
     // The operator's export for a user matches the user's own export. Only the operator sees user ids and
     // deleted users.

@@ -128,7 +128,7 @@ impl<'a> Context<'a> {
             Some(ready) => self.run(host, ready, server.ready_timeout).await?,
             None => self.confirm_health(server).await?,
         };
-        if why.is_none() && self.cluster().is_healed {
+        if why.is_none() && self.cluster().active_faults().is_empty() {
             why = self.check_ports(id).await;
         }
         // The check may need a server or a link that the test has taken away.

@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use ovid_engine::Miss;
 use serde_json::json;
 
 use super::boot::POLL_INTERVAL;
@@ -37,6 +38,19 @@ impl Context<'_> {
             self.sleep_until(self.now() + POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Waits until all servers are ready and answer as before. A later fault could hide that they do not.
+    pub async fn confirm_recovery(&self, number: u64) -> anyhow::Result<()> {
+        self.cluster().end_slow_starts();
+        self.cluster().skip_backoffs();
+        let limit = self.blueprint().progress_timeout;
+        let end = self.now() + limit;
+        self.await_readiness(|why| {
+            let text = || format!("No recovery within {} s after fault {number}: {why}", limit.as_secs());
+            (self.now() >= end).then(|| News::Failed(text()))
+        })
+        .await
     }
 
     /// Call this when the servers are ready for the first time.
@@ -107,8 +121,9 @@ impl Context<'_> {
                 Ok(status) => format!("the status {status}"),
                 Err(how) => how.to_owned(),
             };
+            let cause = self.cluster().describe_stale_address(id).unwrap_or_default();
             return Some(format!(
-                "`GET /` on port {} gives {how}, and gave {before} before the faults",
+                "`GET /` on port {} gives {how}, and gave {before} before the faults{cause}",
                 probe.outer
             ));
         }
@@ -171,6 +186,19 @@ impl Cluster<'_> {
             let ports: Vec<_> = service.ports.iter().map(|&(_, inner)| inner).collect();
             let is_closed = !ports.is_empty() && !ports.iter().any(|&port| self.is_open(server.id, port));
             is_closed.then(|| (server.id, ovid_agent::text::listed(ports)))
+        })
+    }
+
+    /// A sentence, if a service is refused by one container at the port of another whose address has changed.
+    fn describe_stale_address(&self, id: u32) -> Option<String> {
+        self.misses(id).into_iter().rev().find_map(|Miss { peer, port, .. }| {
+            let port = port.filter(|&port| !self.is_open(peer, port))?;
+            let meant = *self.docker.moved.iter().find(|&&other| other != id && self.is_open(other, port))?;
+            let [name, peer, meant] = [id, peer, meant].map(|it| self.blueprint.name(it));
+            Some(format!(
+                ".\n{name} connects to port {port} of {peer}, which refuses. {meant} has that port, and its address \
+                 has changed, so {name} probably has to resolve its name again."
+            ))
         })
     }
 

@@ -255,7 +255,7 @@ impl Cluster<'_> {
         self.startup.deadline = self.startup.deadline.map(|deadline| deadline.max(earliest));
     }
 
-    fn misses(&self, id: u32) -> Vec<Miss> {
+    pub(super) fn misses(&self, id: u32) -> Vec<Miss> {
         self.engine.call(id, move |engine| engine.network().misses(id))
     }
 

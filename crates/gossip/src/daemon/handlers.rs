@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use log::{debug, warn};
+use ovid_agent::health::Vitals;
 use ovid_agent::time::Time;
 use ovid_agent::{CommandExit, CommandResult, Done, HostCommand, Work, log_throttle};
 
@@ -101,6 +102,12 @@ impl Handlers {
             answered: None,
             outputs: VecDeque::new(),
             dropped: 0,
+        }
+    }
+
+    pub(super) fn add_vitals(&self, vitals: &mut Vitals) {
+        if !self.handlers.is_empty() {
+            vitals.limit("waiting event handlers", self.calls.len(), INVOCATIONS_MAX);
         }
     }
 

@@ -57,7 +57,7 @@ pub(super) struct Overlay {
     /// The ids of the alias checks, and the directory's index at their last update.
     aliases: SortedSet<String>,
     aliases_updated_at: Option<u64>,
-    handlers: Handlers,
+    pub(super) handlers: Handlers,
     streams: Streams,
     tags: BTreeMap<String, String>,
     /// The network coordinate that this member last published.

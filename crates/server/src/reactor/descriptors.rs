@@ -34,6 +34,12 @@ impl Tier {
     }
 }
 
+/// How many descriptors the agents' commands may use, and how many their requests may.
+#[cfg(feature = "service")]
+pub(super) fn for_work() -> usize {
+    Tier::Http.bound() / 3
+}
+
 /// The descriptor that the next connection would get.
 #[cfg(feature = "service")]
 pub(super) fn lowest_free() -> usize {

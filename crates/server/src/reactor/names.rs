@@ -28,8 +28,8 @@ use crate::server::{ConnId, Server};
 /// A function that looks up the addresses of a host. It may block.
 pub type LookUp = fn(&str) -> io::Result<Vec<IpAddr>>;
 
-/// The maximum number of concurrent lookups.
-const LOOKUPS_MAX: usize = 16;
+/// The maximum number of concurrent lookups. Each name has at most one.
+const LOOKUPS_MAX: usize = 256;
 /// The initial and maximum backoff between two lookups of the same name.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use ovid_agent::health::Vitals;
 use ovid_agent::{Done, Fetch, HostCommand, Work};
 
 use super::Reactor;
@@ -36,6 +37,11 @@ impl Threads {
         if let (Some(disk), Some(unix_ms)) = (&self.disk, unix_ms) {
             self.backups.watch(server, disk, Moment(unix_ms));
         }
+    }
+
+    pub(super) fn add_vitals(&self, vitals: &mut Vitals) {
+        self.commands.iter().for_each(|commands| commands.add_vitals(vitals));
+        self.fetches.iter().for_each(|fetches| fetches.add_vitals(vitals));
     }
 
     pub(super) fn sleep_max(&self) -> Duration {

@@ -12,12 +12,15 @@ impl Reactor {
     pub(super) fn check_vitals(&mut self, server: &mut Server, unix_ms: Option<u64>) {
         let now = self.now();
         let Some(own) = server.vitals_due(now) else { return };
+        #[cfg(target_os = "linux")]
+        super::commands::orphans::reap();
         let (mut vitals, mut connections) = (Vitals::default(), self.sockets.len());
         if let Some(http) = &self.threads.http {
             connections += http.add_vitals(server, now, &mut vitals);
         }
         let bound = Tier::Http.bound();
         vitals.of(&own, now).limit("open files", lowest_free().max(connections).min(bound), bound);
+        self.threads.add_vitals(&mut vitals);
         let seconds = unix_ms.unwrap_or(0).cast_signed() / 1000;
         for (file, expires_at) in self.credentials.iter().flat_map(|credentials| &credentials.expiries) {
             vitals.certificate(file, expires_at - seconds);

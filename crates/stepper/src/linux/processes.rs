@@ -98,6 +98,8 @@ pub(super) struct Relations {
     pub(super) parent: i32,
     pub(super) group: i32,
     pub(super) session: i32,
+    /// The thread that has created it, which may have ended.
+    thread: i32,
 }
 
 /// A process that has died, and that its parent has not waited for.
@@ -116,18 +118,18 @@ impl Processes {
     pub(super) fn add_leader(&mut self, id: i32, tracee: Tracee, command: Option<u64>) {
         assert_eq!(self.first.is_some(), command.is_some(), "the program starts once, before any command");
         self.first.get_or_insert(id);
-        let relations = Relations { parent: self.outsider(), group: id, session: id };
+        let relations = Relations { parent: self.outsider(), group: id, session: id, thread: 0 };
         // SAFETY: the call takes no arguments and cannot fail.
         let user = unsafe { libc::getuid() };
         self.alive.insert(id, Process { command, user, ..Process::new(tracee, relations) });
     }
 
-    /// `flags` are those of `clone`.
-    pub(super) fn add_child(&mut self, creator: i32, id: i32, tracee: Tracee, flags: c_int) {
+    /// The creator is a process and its thread. `flags` are those of `clone`.
+    pub(super) fn add_child(&mut self, (creator, thread): (i32, i32), id: i32, tracee: Tracee, flags: c_int) {
         assert!(id > creator && self.relations(id).is_err(), "ids only grow");
         let Process { mut relations, mapping_ceiling, is_dumpable, limits, .. } = self.alive[&creator];
         if flags & libc::CLONE_PARENT == 0 {
-            relations.parent = creator;
+            (relations.parent, relations.thread) = (creator, thread);
         }
         let child = Process {
             exit_signal: flags & 0xff,
@@ -280,8 +282,17 @@ impl Processes {
     }
 
     /// `waitpid`, with the options of `waitid`. Returns `None` if the matching children are still alive.
-    pub(super) fn reap(&mut self, caller: i32, target: i32, options: c_int) -> Result<Option<Zombie>, Errno> {
-        let is_awaited = |id, it: Relations| it.parent == caller && self.selects(caller, target, id, it);
+    /// It ignores the children of the threads in `excluded`.
+    pub(super) fn reap(
+        &mut self,
+        caller: i32,
+        target: i32,
+        options: c_int,
+        excluded: impl Fn(i32) -> bool,
+    ) -> Result<Option<Zombie>, Errno> {
+        let is_awaited = |id, it: Relations| {
+            it.parent == caller && !excluded(it.thread) && self.selects(caller, target, id, it)
+        };
         match self
             .zombies
             .iter()
@@ -443,7 +454,7 @@ mod tests {
         let mut processes = Processes::default();
         processes.add_leader(10, Tracee(10), None);
         for (parent, id) in [(10, 11), (11, 12), (11, 13)] {
-            processes.add_child(parent, id, Tracee(id), SIGCHLD);
+            processes.add_child((parent, parent), id, Tracee(id), SIGCHLD);
         }
         processes
     }
@@ -451,12 +462,13 @@ mod tests {
     #[test]
     fn a_zombie_exists_until_its_parent_reaps_it() {
         let mut processes = family();
-        assert_eq!(processes.reap(11, 12, WEXITED), Ok(None));
+        assert_eq!(processes.reap(11, 12, WEXITED, |_| false), Ok(None));
+        assert_eq!(processes.reap(11, 12, WEXITED, |thread| thread == 11), Err(Errno(libc::ECHILD)));
         processes.remove(12, 0x300, |_| false);
         assert_eq!(processes.receivers(10, 12), Ok(Vec::new()));
-        assert_eq!(processes.reap(10, 12, WEXITED), Err(Errno(libc::ECHILD)));
+        assert_eq!(processes.reap(10, 12, WEXITED, |_| false), Err(Errno(libc::ECHILD)));
         for options in [WEXITED | WNOWAIT, WEXITED] {
-            assert_eq!(processes.reap(11, -1, options).unwrap().unwrap().status, 0x300);
+            assert_eq!(processes.reap(11, -1, options, |_| false).unwrap().unwrap().status, 0x300);
         }
         assert_eq!(processes.receivers(10, 12), Err(Errno(ESRCH)));
     }

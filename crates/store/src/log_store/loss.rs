@@ -2,14 +2,54 @@
 //!
 //! Damaged bytes stay in the log and are found at every start, so a second file lists the losses that have
 //! had a notice. A lost end is found only once, so it leaves a marker until it has had its notice.
+//!
+//! An empty file beside the log's folder says that the log exists, so that the loss of the whole folder is
+//! noticed too.
 
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use ovid_agent::Recovered;
+use ovid_agent::{Recovered, private};
 
-use super::{FileError, Files, LogStore, StoreError};
-use crate::segments::UNREPORTED;
+use super::{FileError, Files, Folder, LogStore, Opened, StoreError};
+use crate::segments::{UNREPORTED, numbers};
+
+impl LogStore {
+    /// Opens an unreplicated log as [`Self::open_importing_old_log`] does, and notes its losses. Also returns
+    /// the path of their notice, if there is one.
+    #[doc(hidden)]
+    pub fn open_unreplicated(path: &Path, former: &Path) -> Result<(Opened, Option<PathBuf>), StoreError> {
+        let witness = witness_of(path);
+        let failed = |doing, path: &Path| {
+            let path = path.to_owned();
+            move |source| StoreError::Io { doing, path, source }
+        };
+        let was_known = witness.try_exists().map_err(failed("read", &witness))?;
+        if was_known && !former.exists() {
+            let folder = Folder::open(path)?;
+            if numbers(&folder.list().map_err(failed("read", path))?).is_empty() {
+                write_text(&folder, NOTICE, WHOLE).map_err(failed("write to", path))?;
+            }
+        }
+        let opened = Self::open_importing_old_log(path, former)?;
+        if !was_known {
+            let created = private::file().create(true).truncate(true).open(&witness);
+            created.and_then(|_| sync_parent(&witness)).map_err(failed("create", &witness))?;
+        }
+        let notice = opened.store.note_losses(&opened.recovered)?;
+        Ok((opened, notice))
+    }
+
+    /// Call this before a log's folder is deleted on purpose.
+    #[doc(hidden)]
+    pub fn forget(path: &Path) -> io::Result<()> {
+        match fs::remove_file(witness_of(path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| sync_parent(path)),
+        }
+    }
+}
 
 impl<F: Files> LogStore<F> {
     /// Adds the new losses of a log that has just been opened to its notice. Returns the notice's path, if
@@ -34,8 +74,8 @@ impl<F: Files> LogStore<F> {
             let text = notice.get_or_insert_default();
             text.push_str(&new);
             text.extend(has_lost_end.then_some(UNKNOWN));
-            self.write_text(NOTICE, text)?;
-            self.write_text(NOTED, &(noted + &new))?;
+            write_text(&self.files, NOTICE, text)?;
+            write_text(&self.files, NOTED, &(noted + &new))?;
         }
         if has_lost_end {
             self.files.remove(UNREPORTED)?;
@@ -53,17 +93,28 @@ impl<F: Files> LogStore<F> {
         self.files.read_at(&file, &mut bytes, 0)?;
         Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
     }
+}
 
-    fn write_text(&self, name: &str, text: &str) -> io::Result<()> {
-        let file = self.files.create(UNFINISHED)?;
-        self.files.write_at(&file, text.as_bytes(), 0)?;
-        self.files.sync(&file)?;
-        self.files.rename(UNFINISHED, name)?;
-        self.files.sync_folder()
-    }
+fn write_text(files: &impl Files, name: &str, text: &str) -> io::Result<()> {
+    let file = files.create(UNFINISHED)?;
+    files.write_at(&file, text.as_bytes(), 0)?;
+    files.sync(&file)?;
+    files.rename(UNFINISHED, name)?;
+    files.sync_folder()
+}
+
+fn witness_of(path: &Path) -> PathBuf {
+    let mut name = path.components().as_path().as_os_str().to_owned();
+    name.push(".exists");
+    name.into()
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(std::path::absolute(path)?.parent().unwrap_or(path))?.sync_all()
 }
 
 const NOTICE: &str = "lost";
 const NOTED: &str = "reported";
 const UNFINISHED: &str = "lost.unfinished";
+const WHOLE: &str = "all records: the log's folder was missing or empty\n";
 const UNKNOWN: &str = "an unknown number of records at the end of the log, possibly none\n";

@@ -38,15 +38,23 @@ impl End {
         files.sync_folder().map_err(file_error("sync", "the folder"))
     }
 
-    /// Finishes the replay of a log that ends here, and compares it with the `recorded` end.
-    pub(crate) fn finish(self, replay: &mut Replay, recorded: Option<Self>) -> Tail {
+    /// Finishes the replay of a log that ends here, with `used` bytes of items. Compares it with the `recorded`
+    /// end, and with the end that was [`durable`](super::durable).
+    pub(crate) fn finish(
+        self,
+        replay: &mut Replay,
+        used: u64,
+        recorded: Option<Self>,
+        durable: Option<Self>,
+    ) -> Tail {
         let spare_bytes = self.len.saturating_sub(replay.frames_end);
         // Segments are allocated in advance, so even a torn write is followed by a zero.
         let ends_in_item = self.len > 0 && spare_bytes == 0;
         let is_short = recorded.is_some_and(|recorded| {
             self.segment < recorded.segment || self < recorded && spare_bytes <= ZEROS_BETWEEN_ITEMS
         });
-        replay.finish((ends_in_item || is_short).then_some(self.len))
+        let has_lost_items = durable.is_some_and(|durable| Self { len: used, ..self } < durable);
+        replay.finish((ends_in_item || is_short).then_some(self.len).or(has_lost_items.then_some(used)))
     }
 
     fn parse(name: &str) -> Option<Self> {

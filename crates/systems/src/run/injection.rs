@@ -41,7 +41,7 @@ impl Tester<'_> {
         let limit = self.now() + schedule.time_limit;
         let long = match schedule.attempt.clone() {
             Some(attempt) => self.follow_triggers(&attempt, limit).await,
-            None => self.follow_plan(schedule, limit).await,
+            None => self.follow_plan(schedule, limit).await?,
         };
         self.wait(limit, is_over).await;
         self.watchers().aim = None;
@@ -51,11 +51,11 @@ impl Tester<'_> {
         self.heal().await
     }
 
-    async fn follow_plan(&self, schedule: Schedule, limit: Time) -> Option<LongFault> {
+    async fn follow_plan(&self, schedule: Schedule, limit: Time) -> anyhow::Result<Option<LongFault>> {
         // A failure always gets a run of its own before it is saved.
         self.watchers().trail = (!schedule.is_one_of_many).then(Trail::default);
         let (origin, first) = (self.now(), Duration::from_micros(schedule.first_us));
-        let (mut long, mut lead) = (None, Duration::ZERO);
+        let (mut long, mut lead, mut lag) = (None, Duration::ZERO, Duration::ZERO);
         // Computing takes no virtual time, so a suite may be over within milliseconds. All faults therefore
         // come earlier once it has sent some number of messages.
         let (drivers, mut rng) = (self.system.test.drivers(self.seed), Rng::new(self.seed ^ 1 << 61));
@@ -77,7 +77,10 @@ impl Tester<'_> {
         }
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
             let [start, due] = [fault.at_us - fault.gap_us, fault.at_us]
-                .map(|at_us| origin + Duration::from_micros(at_us).saturating_sub(lead));
+                .map(|at_us| origin + lag + Duration::from_micros(at_us).saturating_sub(lead));
+            if !lag.is_zero() && due >= limit {
+                break;
+            }
             self.wait(start, is_over).await;
             if due.max(self.now()) < self.cluster().calm_until() {
                 continue;
@@ -87,9 +90,17 @@ impl Tester<'_> {
             long = long.or(fault.is_long.then_some(((fault.number, fault.kind), end)));
             let end = if fault.is_long { end } else { end.min(limit) };
             self.cluster().activate(&fault);
+            let (number, is_checked) = (fault.number, self.system.only_probes() && long.is_none());
             self.spawn(self.clone().carry_out(fault, [due, end, limit]));
+            if is_checked {
+                self.wait(limit, |cluster| cluster.active_faults().is_empty()).await;
+                if self.now() < limit {
+                    self.confirm_recovery(number).await?;
+                }
+                lag += self.now().since(due);
+            }
         }
-        long
+        Ok(long)
     }
 
     async fn carry_out(self, fault: Fault, [due, end, limit]: [Time; 3]) -> anyhow::Result<()> {

@@ -21,7 +21,13 @@ pub(in crate::cli) enum Line {
     Conversation(ConversationLine),
     Message(MessageLine),
     /// The last line. A file without it is not complete.
-    End(End),
+    End {
+        #[serde(flatten)]
+        counts: End,
+        /// Of the earlier lines, each ending in one line feed. Versions up to 0.5.0 write none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        sha256: Option<String>,
+    },
     /// A line type that a later version of ovid has added.
     #[serde(other)]
     Unknown,

@@ -5,8 +5,10 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use data_encoding::HEXLOWER;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use ovid_agent::{private, text};
+use sha2::{Digest as _, Sha256};
 
 use super::lines::{End, Line};
 
@@ -15,6 +17,7 @@ pub(super) struct Output {
     out: BufWriter<Box<dyn Write>>,
     target: Target,
     counts: End,
+    hash: Sha256,
     progress: ProgressBar,
 }
 
@@ -38,13 +41,18 @@ impl Output {
             out: BufWriter::with_capacity(BUFFER_BYTES, out),
             target,
             counts: End::default(),
+            hash: Sha256::new(),
             progress,
         })
     }
 
     /// Writes a line.
     pub(super) fn line(&mut self, line: &Line) -> anyhow::Result<()> {
-        line.write(&mut self.out).map_err(|error| self.failed(error))?;
+        let mut bytes = Vec::new();
+        line.write(&mut bytes)
+            .and_then(|()| self.out.write_all(&bytes))
+            .map_err(|error| self.failed(error))?;
+        self.hash.update(bytes);
         match line {
             Line::User(_) => self.counts.users += 1,
             Line::Conversation(_) => self.counts.conversations += 1,
@@ -54,7 +62,7 @@ impl Output {
                     self.progress.set_message(format!("{} messages", HumanCount(self.counts.messages)));
                 }
             }
-            Line::Export(_) | Line::End(_) | Line::Unknown => {}
+            Line::Export(_) | Line::End { .. } | Line::Unknown => {}
         }
         Ok(())
     }
@@ -63,7 +71,8 @@ impl Output {
     /// Returns the line counts.
     pub(super) fn finish(mut self) -> anyhow::Result<End> {
         let counts = self.counts;
-        self.line(&Line::End(counts))?;
+        let sha256 = Some(HEXLOWER.encode(&self.hash.finalize_reset()));
+        self.line(&Line::End { counts, sha256 })?;
         self.out.flush().map_err(|error| self.failed(error))?;
         self.progress.finish_and_clear();
         if let Target::File { unfinished, path, force } = &self.target {
@@ -147,7 +156,8 @@ mod tests {
         assert_eq!(names(folder.path()), [""; 0], "an unfinished one is removed");
         Output::open(Some(&path), false).expect("opened").finish().expect("written");
         let written = fs::read_to_string(&path).expect("the file exists");
-        assert_eq!(written, "{\"type\":\"end\",\"users\":0,\"conversations\":0,\"messages\":0}\n");
+        let end = r#"{"type":"end","users":0,"conversations":0,"messages":0,"sha256":"e3b0c442"#;
+        assert!(written.starts_with(end) && written.ends_with("b855\"}\n"), "{written}");
         assert!(Output::open(Some(&path), false).is_err());
         Output::open(Some(&path), true).expect("opened").finish().expect("replaced");
         fs::remove_file(&path).expect("removed");

@@ -110,7 +110,7 @@ impl Plan {
             }
             let checked = match line {
                 Err(what) => Err(anyhow::Error::msg(what)),
-                Ok(Line::End(counts)) => {
+                Ok(Line::End { counts, .. }) => {
                     end = Some(counts);
                     Ok(())
                 }
@@ -122,6 +122,10 @@ impl Plan {
         }
         match end {
             None => errors.add(last, "the line `end` is missing, so the export is not complete"),
+            Some(_) if lines.is_damaged => {
+                errors
+                    .add(last, "the file is damaged. If you have edited it, remove `sha256` from this line");
+            }
             Some(counts) if counts != plan.counts && errors.is_empty() => {
                 errors.add(
                     last,
@@ -175,7 +179,7 @@ impl Plan {
             Line::User(user) => self.add_user(number, user),
             Line::Conversation(conversation) => self.add_conversation(number, conversation, to),
             Line::Message(message) => self.check_message(message, to),
-            Line::Export(_) | Line::End(_) => {
+            Line::Export(_) | Line::End { .. } => {
                 bail!("another export begins on this line: import each one separately")
             }
             Line::Unknown => {

@@ -3,7 +3,9 @@
 use std::io::{self, BufRead as _, BufReader, Read};
 
 use anyhow::bail;
+use data_encoding::HEXLOWER;
 use ovid_agent::text::{Utf8Reader, printable};
+use sha2::{Digest as _, Sha256};
 
 use crate::cli::export::lines::Line;
 
@@ -11,6 +13,9 @@ use crate::cli::export::lines::Line;
 pub(super) struct Lines<R> {
     from: BufReader<Utf8Reader<R>>,
     number: u64,
+    hash: Sha256,
+    /// Whether the checksum in the last line is wrong.
+    pub(super) is_damaged: bool,
 }
 
 /// The errors found in a file. All are counted, but only the first few are shown.
@@ -22,7 +27,12 @@ pub(super) struct Errors<'f> {
 
 impl<R: Read> Lines<R> {
     pub(super) fn new(from: R) -> Self {
-        Self { from: BufReader::new(Utf8Reader::new(from)), number: 0 }
+        Self {
+            from: BufReader::new(Utf8Reader::new(from)),
+            number: 0,
+            hash: Sha256::new(),
+            is_damaged: false,
+        }
     }
 
     /// Returns the number of the next non-blank line, and the result of parsing that line.
@@ -41,7 +51,13 @@ impl<R: Read> Lines<R> {
                 )));
             }
             if !bytes.trim_ascii().is_empty() {
-                return Ok(Some((self.number, parse(bytes.trim_ascii_end()))));
+                let line = parse(bytes.trim_ascii_end());
+                if let Ok(Line::End { sha256: Some(sum), .. }) = &line {
+                    self.is_damaged |= *sum != HEXLOWER.encode(&self.hash.clone().finalize());
+                }
+                self.hash.update(bytes.trim_ascii());
+                self.hash.update("\n");
+                return Ok(Some((self.number, line)));
             }
         }
     }

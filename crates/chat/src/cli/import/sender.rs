@@ -69,7 +69,7 @@ impl<D: FnMut(Part) -> anyhow::Result<()>> Sender<D> {
                     open.texts.push(text);
                     sent += 1;
                 }
-                Line::End(_) => break,
+                Line::End { .. } => break,
                 Line::Export(_) | Line::User(_) | Line::Unknown => {}
             }
         }

@@ -270,6 +270,17 @@ fn bad_lines_are_named() {
 }
 
 #[test]
+fn a_changed_export_is_refused_by_its_checksum() {
+    use sha2::Digest as _;
+    let (body, end) = EXPORT.trim_end().rsplit_once('\n').expect("several lines");
+    let sum = data_encoding::HEXLOWER.encode(&sha2::Sha256::digest(format!("{body}\n")));
+    let text = format!("{body}\n{}\n", end.replace('}', &format!(",\"sha256\":\"{sum}\"}}")));
+    assert_eq!(all(&text.replace('\n', "\r\n")), all(EXPORT));
+    let error = parts(&text.replace("welcome", "welcomd"), &Choices::default()).expect_err("it is damaged");
+    assert!(error.to_string().contains("file:18: the file is damaged"), "{error}");
+}
+
+#[test]
 fn a_gap_in_the_message_numbers_is_reported() {
     let notes = |text: &str| {
         let plan = Plan::read(text.as_bytes(), "file", &Choices::default(), &destination())

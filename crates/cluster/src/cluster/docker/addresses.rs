@@ -29,8 +29,12 @@ impl Cluster<'_> {
             self.apply_endpoints(other);
             self.apply_endpoints(place);
             self.apply_detours();
+            self.docker.moved.extend([id, self.docker.containers[other].host]);
             let [name, former] = [id, self.docker.containers[other].host].map(|it| self.blueprint.name(it));
-            self.annotate(None, &format!("{name} gets the address {address}, which {former} has had"));
+            self.annotate(
+                None,
+                &format!("{name} gets the address {address}, which is free while {former} is down"),
+            );
         }
         self.write_addresses(id)
     }

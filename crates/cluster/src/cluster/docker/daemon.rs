@@ -24,6 +24,8 @@ pub(crate) struct Daemon {
     pub(super) networks: Vec<Network>,
     /// The changed addresses that the test has learned.
     pub(super) revealed: SortedSet<Ipv4Addr>,
+    /// The services whose address has changed.
+    pub(crate) moved: SortedSet<u32>,
 }
 
 #[derive(Clone)]
@@ -100,7 +102,12 @@ impl Daemon {
                 removal: None,
             });
         }
-        Self { containers, networks: Network::initial(blueprint), revealed: SortedSet::new() }
+        Self {
+            containers,
+            networks: Network::initial(blueprint),
+            revealed: SortedSet::new(),
+            moved: SortedSet::new(),
+        }
     }
 
     /// The server of the container with exactly this name.

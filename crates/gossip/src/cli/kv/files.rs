@@ -1,5 +1,8 @@
 //! Export, import, backup and restore. A file is parsed and all its keys are validated before anything is
 //! sent.
+//!
+//! Checksums cover what a file means and not its layout. A file without them is accepted, since Consul and
+//! versions up to 0.5.0 write none. They also ignore ours.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -14,6 +17,7 @@ use ovid_grid::progress;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::{BackupArgs, ExportArgs, FileArgs};
 use crate::cli::client::Target;
@@ -26,7 +30,17 @@ struct BackupFile {
     ovid_gossip_backup: u32,
     index: u64,
     keys: Vec<Exported>,
-    nodes: BTreeMap<String, Node>,
+    /// Kept as JSON, so that a later field of a node does not change the checksum of an old file.
+    nodes: Value,
+    sha256: Option<String>,
+}
+
+/// An entry of an export. Each has its own checksum, so that a part of the list can be imported.
+#[derive(Serialize)]
+struct Checked {
+    #[serde(flatten)]
+    entry: Exported,
+    check: String,
 }
 
 /// An entry of an import file. Like `consul kv import`, this also accepts the output of `/v1/kv/?recurse`.
@@ -43,6 +57,29 @@ struct Imported {
     namespace: Option<String>,
     #[serde(alias = "Partition")]
     partition: Option<String>,
+    check: Option<String>,
+}
+
+impl BackupFile {
+    fn checksum(&self) -> String {
+        let mut nodes = self.nodes.clone();
+        nodes.sort_all_objects();
+        let mut hash = Sha256::new_with_prefix(json!([self.index, nodes]).to_string());
+        self.keys.iter().for_each(|entry| hash.update(digest(entry)));
+        hex(&hash.finalize())
+    }
+}
+
+fn digest(Exported { key, flags, value }: &Exported) -> [u8; 32] {
+    Sha256::digest(format!("{flags} {value} {key}")).into()
+}
+
+fn check_of(entry: &Exported) -> String {
+    hex(&digest(entry)[..4])
+}
+
+fn hex(bytes: &[u8]) -> String {
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 const FORMAT: u32 = 1;
@@ -58,14 +95,15 @@ pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
         flags: entry["Flags"].as_u64().unwrap_or_default(),
         value: entry["Value"].as_str().unwrap_or_default().to_owned(),
     };
-    write_json(stdout(), &args.entries()?.iter().map(exported).collect::<Vec<_>>())?;
+    let checked = |entry| Checked { check: check_of(&entry), entry };
+    write_json(stdout(), &args.entries()?.iter().map(exported).map(checked).collect::<Vec<_>>())?;
     Ok(())
 }
 
 pub(super) fn import(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()> {
     let entries: Vec<Imported> = read(file, "a list of keys, as `consul kv export` writes it")?;
     let mut keys = Vec::with_capacity(entries.len());
-    for Imported { key, flags, value, namespace, partition } in entries {
+    for Imported { key, flags, value, namespace, partition, check } in entries {
         ensure!(
             [namespace, partition].iter().flatten().all(|name| name.is_empty() || name == "default"),
             "{}: the key {key:?} has a namespace or partition, which ovid does not support: make it a prefix of the key",
@@ -73,7 +111,14 @@ pub(super) fn import(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()>
         );
         // Ignore line breaks, which the `base64` command inserts into its output.
         let value = value.unwrap_or_default().replace(['\r', '\n'], "");
-        keys.push(Exported { key, flags: flags.unwrap_or_default(), value });
+        let entry = Exported { key, flags: flags.unwrap_or_default(), value };
+        ensure!(
+            check.is_none_or(|check| check == check_of(&entry)),
+            "{}: the key {:?} is damaged, so nothing was imported. If you have edited it, remove its field `check`",
+            file.display(),
+            entry.key
+        );
+        keys.push(entry);
     }
     validate(file, &keys)?;
     let (total, mut done) = (keys.len(), 0);
@@ -97,7 +142,9 @@ pub(super) fn backup(BackupArgs { read, file }: &BackupArgs) -> anyhow::Result<(
     let Backup { index, keys, nodes } =
         read.daemon.get(read.with_consistency(Target::new(&["api", "backup"])))?;
     let summary = format!("saved keys: {}, external nodes: {}", keys.len(), nodes.len());
-    let contents = BackupFile { ovid_gossip_backup: FORMAT, index, keys, nodes };
+    let mut contents =
+        BackupFile { ovid_gossip_backup: FORMAT, index, keys, nodes: json!(nodes), sha256: None };
+    contents.sha256 = Some(contents.checksum());
     if file == Path::new("-") {
         write_json(stdout(), &contents)?;
     } else {
@@ -108,13 +155,21 @@ pub(super) fn backup(BackupArgs { read, file }: &BackupArgs) -> anyhow::Result<(
 }
 
 pub(super) fn restore(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()> {
-    let BackupFile { ovid_gossip_backup, index, keys, nodes } =
-        read(file, "a file from `ovid gossip kv backup`")?;
+    let contents: BackupFile = read(file, "a file from `ovid gossip kv backup`")?;
+    let is_intact = contents.sha256.as_ref().is_none_or(|it| *it == contents.checksum());
+    let BackupFile { ovid_gossip_backup, index, keys, nodes, .. } = contents;
     ensure!(
         ovid_gossip_backup == FORMAT,
         "{} has format {ovid_gossip_backup}: use a later version of ovid",
         file.display()
     );
+    ensure!(
+        is_intact,
+        "{} is damaged, so nothing was restored. If you have edited it, remove its field `sha256`",
+        file.display()
+    );
+    let nodes: BTreeMap<String, Node> =
+        serde_json::from_value(nodes).with_context(|| format!("{}: cannot read `nodes`", file.display()))?;
     validate(file, &keys)?;
     let summary = format!("restored keys: {}, external nodes: {}", keys.len(), nodes.len());
     // Even an empty backup needs one part, because the first part starts the restore.

@@ -28,9 +28,9 @@ pub(super) struct Run {
 }
 
 /// How long after its timeout a command or request is abandoned. This is only a fallback, because the runtime
-/// that executes the work normally enforces the timeout itself. The extra time allows for waiting in the
-/// runtime's queue.
-const GRACE: Duration = Duration::from_secs(60);
+/// that executes the work normally enforces the timeout itself. It queues work only at a limit that its
+/// health report shows.
+const GRACE: Duration = Duration::from_secs(10);
 /// The maximum number of connection attempts per run if the target is a host name. A name may resolve to
 /// several addresses, and each attempt uses the next address.
 const ATTEMPTS_MAX: u8 = 4;

@@ -197,7 +197,7 @@ fn first_runs_are_spread_over_the_interval_and_runs_of_a_check_never_overlap() {
     }
     assert_eq!(counts[3], 100, "each has started within its interval");
     assert!((10..40).contains(&counts[0]) && (30..70).contains(&counts[1]), "{counts:?}");
-    host.wait(60);
+    host.wait(10);
     assert_eq!(host.works.len(), 100, "none has ended");
 }
 
@@ -206,7 +206,7 @@ fn a_command_that_never_completes_is_critical() {
     let mut host = Host::with(CheckDefinition { status: Status::Passing, ..script(10) });
     host.wait(10);
     let (late, _) = host.works.pop().expect("a command runs");
-    host.wait(70);
+    host.wait(20);
     assert_eq!(host.state(), (Status::Critical, "the daemon did not run the command in time"));
     let announced = host.announced.len();
     assert!(host.checks.computed(host.now, late, &Done::Ran(CommandResult::exited(0, ""))));
@@ -398,7 +398,7 @@ fn a_request_that_never_completes_is_critical() {
     let mut host = Host::with(http("http://127.0.0.1/"));
     host.begin_run();
     let (late, _) = host.works.pop().expect("a request is in flight");
-    host.wait(63);
+    host.wait(13);
     let missing = (Status::Critical, "the daemon did not send the request in time");
     assert_eq!(
         (host.announced.len(), host.state()),

@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 use ovid_agent::{CommandExit, CommandResult, HostCommand};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, ioctl_fionbio};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
+};
 
 use crate::reactor::start_clock;
 
@@ -175,6 +177,27 @@ impl Process {
         if self.status.is_none() {
             // This fails if the whole group has just exited.
             let _ = kill_process_group(self.group, Signal::KILL);
+        }
+    }
+
+    /// Whether the process is still there, or a member of its group still has its output open. The group
+    /// alone proves nothing, because it also has the zombies that nobody reaps.
+    pub(super) fn has_survivors(&self) -> bool {
+        self.status.is_none()
+            || self.output.is_some() && test_kill_process_group(self.group) != Err(Errno::SRCH)
+    }
+
+    pub(super) fn await_survivors(&mut self) {
+        let mut discarded = Tail { bytes: Vec::new(), bytes_max: 0, written: 0 };
+        self.input = None;
+        while self.has_survivors() {
+            let Ok([_, can_read, has_ended]) = self.wait(Some(LAST_OUTPUT_TIMEOUT)) else { return };
+            if can_read && self.read(&mut discarded).is_err() {
+                return;
+            } else if has_ended {
+                let Ok(status) = self.child.wait() else { return };
+                self.status = Some(status);
+            }
         }
     }
 

@@ -73,15 +73,34 @@ fn a_command_that_cannot_be_started_says_why() {
 }
 
 #[test]
+fn a_command_whose_earlier_run_has_survived_fails_until_that_ends() {
+    let poll = mio::Poll::new().expect("a poll");
+    let mut commands = Commands::new(Arc::new(Waker::new(poll.registry(), mio::Token(0)).expect("a waker")));
+    commands.running = 1;
+    commands.reports.0.send(Report::Survives(WorkId(1), shell("true"))).expect("there is room");
+    assert_eq!(commands.next_result(), None);
+    let refusal = commands.run(WorkId(2), shell("true"));
+    assert!(matches!(&refusal, Some(Done::Failed(why)) if why.contains("cannot be killed")), "{refusal:?}");
+    assert_eq!(commands.run(WorkId(3), shell("false")), None);
+    commands.reports.0.send(Report::Ended(WorkId(1))).expect("there is room");
+    while commands.next_result().is_some() {}
+    assert_eq!(commands.run(WorkId(4), shell("true")), None);
+}
+
+#[test]
 fn commands_beyond_the_concurrency_limit_are_queued() {
     let poll = mio::Poll::new().expect("a poll");
     let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).expect("a waker"));
     let mut commands = Commands::new(waker);
-    let count = RUNNING_MAX as u64 + 8;
+    commands.running_max = 32;
+    let count = 40;
     for id in 0..count {
         assert_eq!(commands.run(WorkId(id), shell("sleep 0.2")), None);
     }
-    assert_eq!((commands.running, commands.waiting.len()), (RUNNING_MAX, 8));
+    assert_eq!((commands.running, commands.waiting.len()), (32, 8));
+    let mut vitals = Vitals::default();
+    commands.add_vitals(&mut vitals);
+    assert!(format!("{vitals:?}").contains("has reached its limit of 32 running commands"), "{vitals:?}");
     let (mut finished, started): (Vec<u64>, Instant) = (Vec::new(), start_clock());
     while finished.len() < usize::try_from(count).expect("few") {
         assert!(started.elapsed() < Duration::from_secs(60), "only {finished:?}");

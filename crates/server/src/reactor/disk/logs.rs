@@ -40,7 +40,7 @@ impl Logs {
             let mut results = match received {
                 Ok(first) => self.execute(first.into_iter().chain(requests.try_iter().flatten()).collect()),
                 Err(RecvTimeoutError::Timeout) => Vec::new(),
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Disconnected) => return self.open.into_values().for_each(close),
             };
             let now = Instant::now();
             let is_periodic = now >= check_at;
@@ -82,7 +82,8 @@ impl Logs {
         for (log, store) in
             self.open.iter_mut().filter(|(_, store)| is_periodic || store.is_space_check_due())
         {
-            let files = if is_periodic { store.check_files() } else { Ok(()) };
+            let files =
+                if is_periodic { store.check_files().and_then(|()| store.secure_end()) } else { Ok(()) };
             match files.and_then(|()| store.check_space()) {
                 Ok(space) => {
                     responses.extend(space.and_then(|space| self.space.report(*log, store.path(), space)));
@@ -120,7 +121,7 @@ impl Logs {
                 }
                 Request::Close(log) => {
                     self.sync(&mut responses);
-                    self.open.remove(&log);
+                    self.open.remove(&log).into_iter().for_each(close);
                     self.space.forget(log);
                 }
             }
@@ -134,7 +135,10 @@ impl Logs {
         // Rename the folder first, so that a crash cannot leave a partially deleted log.
         let aside = path.with_extension("deleted");
         let _ = std::fs::remove_dir_all(&aside);
-        if let Err(error) = std::fs::rename(&path, &aside).and_then(|()| std::fs::remove_dir_all(&aside)) {
+        if let Err(error) = LogStore::forget(&path)
+            .and_then(|()| std::fs::rename(&path, &aside))
+            .and_then(|()| std::fs::remove_dir_all(&aside))
+        {
             warn!("disk: cannot delete path={} why=\"{error}\"", path.display());
         }
     }
@@ -186,11 +190,9 @@ impl Logs {
 
     fn open(&mut self, log: LogId, path: &Path, former: Option<&Path>) -> Response {
         let opened = match former {
-            Some(former) => LogStore::open_importing_old_log(path, former).and_then(|opened| {
-                if let Some(notice) = opened.store.note_losses(&opened.recovered)? {
-                    self.notices.insert(log, notice);
-                }
-                Ok(opened)
+            Some(former) => LogStore::open_unreplicated(path, former).map(|(opened, notice)| {
+                self.notices.extend(notice.map(|notice| (log, notice)));
+                opened
             }),
             None => LogStore::open(path),
         };
@@ -212,6 +214,12 @@ impl Logs {
                 Response::Failed { log, why: error.to_string() }
             }
         }
+    }
+}
+
+fn close(mut store: LogStore) {
+    if let Err(error @ StoreError::Io { .. }) = store.secure_end() {
+        error!("disk: failed why=\"{error}\"");
     }
 }
 

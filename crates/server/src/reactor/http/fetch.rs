@@ -17,16 +17,18 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use mio::Waker;
+use ovid_agent::health::Vitals;
 use ovid_agent::{Done, Fetch, HttpResponse, ServerCertificate};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::client_tls;
+use crate::reactor::descriptors;
 use crate::server::WorkId;
 
-/// The maximum number of requests in flight.
-const IN_FLIGHT_MAX: usize = 256;
+/// The least limit of requests in flight. It grows with the process's descriptors.
+const IN_FLIGHT_MIN: usize = 256;
 /// The maximum number of unfinished requests, including queued ones.
 const OPEN_MAX: usize = 8192;
 
@@ -37,6 +39,7 @@ pub(in crate::reactor) struct Fetches {
     waker: Arc<Waker>,
     results: (Sender<Fetched>, Receiver<Fetched>),
     open: usize,
+    in_flight_max: usize,
     permits: Arc<Semaphore>,
 }
 
@@ -44,9 +47,14 @@ type Fetched = (WorkId, Done);
 
 impl Fetches {
     pub(super) fn new(runtime: Handle, waker: Arc<Waker>) -> Self {
+        let in_flight_max = descriptors::for_work().clamp(IN_FLIGHT_MIN, OPEN_MAX);
         // The channel has room for the results of all open requests, so the HTTP thread never blocks.
-        let (results, permits) = (bounded(OPEN_MAX), Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
-        Self { runtime, waker, results, open: 0, permits }
+        let (results, permits) = (bounded(OPEN_MAX), Arc::new(Semaphore::new(in_flight_max)));
+        Self { runtime, waker, results, open: 0, in_flight_max, permits }
+    }
+
+    pub(in crate::reactor) fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("outgoing requests", self.open.min(self.in_flight_max), self.in_flight_max);
     }
 
     /// Sends or queues a request. Returns a failure immediately if too many are open.

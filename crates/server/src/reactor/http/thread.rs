@@ -12,8 +12,9 @@ use tokio::time::timeout;
 /// How long the thread waits at shutdown for pending responses to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The maximum number of concurrent DNS lookups.
-const LOOKUPS_MAX: usize = 16;
+/// The maximum number of concurrent DNS lookups. One cannot be cancelled, so a check that runs every
+/// second has dozens of them while its name server hangs.
+const LOOKUPS_MAX: usize = 1024;
 
 /// The event loop's handle to the HTTP thread. Dropping it waits briefly for all connections to close.
 #[derive(Debug)]

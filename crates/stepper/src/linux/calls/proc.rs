@@ -167,7 +167,7 @@ impl Stepper {
         // and garbage collectors need.
         let (stack, threads) =
             (real.rsplit_once(") ")?.1.split(' ').nth(25)?, self.slots_of(task.process).count());
-        let Relations { parent, group, session } = self.processes[&task.process].relations();
+        let Relations { parent, group, session, .. } = self.processes[&task.process].relations();
         let state = &self.thread_state(slot)[..1];
         let Priorities { nice, real_time, policy, .. } = task.priorities;
         let priority = if real_time > 0 { -1 - real_time } else { 20 + nice };

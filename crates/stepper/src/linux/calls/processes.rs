@@ -147,7 +147,7 @@ impl Stepper {
     fn add_child(&mut self, call: &Call, tracee: Tracee, flags: c_int, pidfd_address: u64) {
         let id = self.ids.shown(tracee);
         let creator = self.task().process;
-        self.processes.add_child(creator, id, tracee, flags);
+        self.processes.add_child((creator, self.task().id), id, tracee, flags);
         self.signals.add_process(id, Some(creator));
         self.storage.add_process(id, Some(creator));
         self.announce_processes();
@@ -230,7 +230,12 @@ impl Stepper {
             Some(libc::P_PIDFD) => self.process_behind(id)?,
             Some(_) => return Err(Errno::INVAL),
         };
-        let zombie = self.processes.reap(self.task().process, target, options)?;
+        let (process, own) = (self.task().process, self.task().id);
+        // The main thread has the orphans, and the children of the threads that have ended.
+        let is_sibling = |id| self.tasks.values().any(|it| (it.process, it.id) == (process, id));
+        let excluded =
+            |id| options & libc::__WNOTHREAD != 0 && id != own && (own != process || is_sibling(id));
+        let zombie = self.processes.reap(process, target, options, excluded)?;
         if zombie.is_none() && options & libc::WNOHANG == 0 {
             return Ok(call.wait(Until::Exit(self.processes.exits()), None));
         }

@@ -12,7 +12,7 @@ use crate::shared::clock::BOOT_NS;
 impl Stepper {
     /// Writes the folder, and returns its real path.
     pub(super) fn write_zombie_folder(&self, zombie: Zombie) -> io::Result<PathBuf> {
-        let Zombie { id, status, user, relations: Relations { parent, group, session }, .. } = zombie;
+        let Zombie { id, status, user, relations: Relations { parent, group, session, .. }, .. } = zombie;
         let (name, zeros) = (zombie.name(), |count| " 0".repeat(count));
         // The fields from the 7th on: the terminal, counters, the priority, one thread, and the start. The
         // 38th is the signal to the parent, and the 52nd the status.

@@ -1,0 +1,125 @@
+"""The gossip daemon reports neither a stale check nor a shortened log as healthy."""
+
+import json
+import os
+import shutil
+import signal
+import unittest
+from pathlib import Path
+from urllib.request import urlopen
+
+from consul_support import LIMIT_SECONDS, OVID, AgentCase, run
+from grading_support import wait_for
+
+needs_root = unittest.skipUnless(os.geteuid() == 0, "it needs root")
+
+
+def check(*words, timeout="500s"):
+    return {"args": words, "interval": "1s", "timeout": timeout}
+
+
+def children(pid):
+    return [it for task in Path(f"/proc/{pid}/task").glob("*") for it in read(task / "children").split()]
+
+
+def read(path):
+    try:
+        return path.read_text()
+    except OSError:
+        return ""
+
+
+class Checks(AgentCase):
+    def start(self, checks, *wrapper):
+        self.daemon = daemon = self.agent(1, "n1")
+        self.up = self.folder / "up"
+        self.up.touch()
+        checks = {"web": check("test", "-e", str(self.up)), **checks}
+        daemon.write(
+            "all.json", json.dumps({"services": [{"name": n, "check": c} for n, c in checks.items()]})
+        )
+        daemon.process = daemon.spawn("log", *wrapper, OVID, "gossip", "serve", "--config-dir", daemon.folder)
+        daemon.wait_for_api()
+
+    def awaits(self, name, field, text):
+        def shown():
+            return self.daemon.request("GET", "agent/checks")[1][f"service:{name}"][field]
+
+        self.assertTrue(wait_for(lambda: text in shown(), LIMIT_SECONDS), shown())
+
+    def check_that_a_failure_is_noticed(self):
+        self.awaits("web", "Status", "passing")
+        self.up.unlink()
+        self.awaits("web", "Status", "warning")
+        self.up.touch()
+        self.awaits("web", "Status", "passing")
+
+    def waiter(self):
+        """It ends with the test's folder."""
+        return f"while [ -d {self.folder} ]; do sleep 1; done"
+
+    def test_slow_checks_delay_no_other(self):
+        self.start(
+            {
+                f"slow{it}": check("sh", "-c", f"echo >>{self.folder}/runs; {self.waiter()}")
+                for it in range(40)
+            }
+        )
+        self.assertTrue(wait_for(lambda: len(read(self.folder / "runs")) == 40, LIMIT_SECONDS))
+        self.check_that_a_failure_is_noticed()
+
+    @needs_root
+    def test_a_check_that_cannot_be_killed_has_one_process(self):
+        stuck = f"setpriv --reuid 65534 sh -c '{self.waiter()}'"
+        scripts = {"own": f"exec {stuck}", "child": f"{stuck}; true"}
+        checks = {
+            n: check("sh", "-c", f"echo >>{self.folder}/{n}; {it}", timeout="1s") for n, it in scripts.items()
+        }
+        self.start(checks, "setpriv", "--bounding-set", "-kill")
+        for name in scripts:
+            self.awaits(name, "Output", "cannot be killed")
+        runs = [read(self.folder / name) for name in scripts]
+        self.check_that_a_failure_is_noticed()
+        self.assertEqual([read(self.folder / name) for name in scripts], runs)
+
+    @needs_root
+    def test_process_1_reaps_orphans(self):
+        leaver = check("sh", "-c", f"sleep 0.1 >/dev/null 2>&1 & echo $! >>{self.folder}/orphans")
+        self.start({"leaver": leaver}, "unshare", "--pid", "--fork", "--kill-child")
+        (daemon,) = children(self.daemon.process.pid)
+        self.assertTrue(wait_for(lambda: len(read(self.folder / "orphans").split()) >= 3, LIMIT_SECONDS))
+        self.assertTrue(wait_for(lambda: len(children(daemon)) <= 1, LIMIT_SECONDS), children(daemon))
+        self.awaits("leaver", "Status", "passing")
+
+
+class Logs(AgentCase):
+    def problems(self, daemon):
+        with urlopen(f"http://{daemon.http}/api/problems") as response:
+            return response.read().decode()
+
+    def test_a_lost_end_or_folder_is_a_problem_until_it_is_accepted(self):
+        daemon = self.agent(1, "n1")
+        daemon.start_ovid()
+        daemon.request("PUT", "agent/service/register", {"name": "web"})
+        (segment,) = daemon.home.rglob("0000000001.segment")
+        log, earlier = segment.parent, segment.read_bytes()
+        for damage, stop in [
+            (lambda: segment.write_bytes(earlier), signal.SIGTERM),
+            (lambda: shutil.rmtree(log), signal.SIGTERM),
+            (
+                lambda: segment.write_bytes(
+                    segment.read_bytes().split(b"mail")[0].ljust(len(earlier), b"\0")
+                ),
+                signal.SIGKILL,
+            ),
+        ]:
+            daemon.request("PUT", "agent/service/register", {"name": "mail"})
+            daemon.process.send_signal(stop)
+            daemon.process.wait()
+            damage()
+            self.assertNotEqual(run(OVID, "log", "verify", log).returncode, 0)
+            daemon.start_ovid()
+            self.assertTrue(wait_for(lambda: str(log / "lost") in self.problems(daemon), LIMIT_SECONDS))
+            self.assertNotIn("mail", daemon.services())
+            (log / "lost").unlink()
+            self.assertTrue(wait_for(lambda: "lost" not in self.problems(daemon), LIMIT_SECONDS))

@@ -5,3 +5,5 @@ mod command;
 mod lab;
 mod page;
 mod steps;
+#[cfg(target_os = "linux")]
+mod story;

@@ -45,6 +45,30 @@ put(b"\x0a\x01k\x12\x03one", wait_for_ready=True)
 put(b"\x0a\x01k\x12\x03two")
 put.future(b"").exception()
 """
+WIRE = r"""import socket, struct, sys
+if sys.argv[1] == "serve":
+    listener = socket.create_server(("", 8000))
+    while True:
+        with listener.accept()[0] as connection:
+            connection.recv(1000)
+            connection.sendall(b"\n")
+def query(sql):
+    return b"\0\0\0\x11\0\3\0\0user\0me\0\0Q" + struct.pack("!I", 5 + len(sql)) + sql + b"\0"
+request = b"GET /?token=MARK HTTP/1.1\r\nHost: n1\r\nAuthorization: Bearer MARK\r\n\r\n"
+for data in (
+    request,
+    b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 8000\r\n" + request,
+    b"an unknown preamble\r\n" + request,
+    query(b"alter role a password'MARK'"),
+    query(b"create subscription s connection 'postgresql://me:MARK@n1/db' publication p"),
+    b'{"user": "ann", "password": "MARK"}\n',
+    b"\1\xffamqp://me:MARK@n1",
+):
+    with socket.create_connection(("n1", 8000)) as connection:
+        connection.sendall(data)
+        connection.recv(100)
+sys.exit("cannot use redis://:MARK@n1")
+"""
 GO_TESTS = """package it
 import ("net"; "testing"; "time")
 func TestA(t *testing.T) { net.Dial("tcp", "n1:8000"); t.Fail() }
@@ -67,6 +91,9 @@ class Page:
     def __init__(self, path):
         self.html = Path(path).read_text()
         self.data = json.loads(re.search(r'id="trace">(.*?)</script>', self.html)[1])
+        if "story" in self.data:
+            texts = self.data["text"]
+            self.data["text"] = [text if send < 0 else texts[send] for text, send in zip(texts, self.data["cause"])]
 
     def messages(self):
         labelled = zip(self.data["kind"], self.data["text"])
@@ -126,6 +153,20 @@ class Protocols(WithPage):
             "Put reply | {1: {1: ",
             "Put error | INVALID_ARGUMENT: etcdserver: key is not provided",
         )
+
+
+class Credentials(WithPage):
+    def test_the_page_and_the_trace_hide_them_in_any_message_and_the_log_keeps_its_own(self):
+        self.put("wire.py", WIRE)
+        system = '[servers]\nrun = "python3 wire.py serve"\n[test]\nonce = "python3 wire.py --token MARK"'
+        page = self.page(system, 1)
+        results = self.folder / "store/latest"
+        for text in page.html, (results / "trace.jsonl").read_text():
+            self.assertNotRegex(text, f"MARK|{b'MARK'.hex(' ')}")
+        for kept in "Host: n1", "password'(hidden)'", "me:(hidden)@n1/db", '"user": "ann"', "6d 65 3a 2a":
+            self.assertIn(kept, page.messages())
+        self.assertTrue(page.find(r"stderr: cannot use redis://:\(hidden\)@n1"))
+        self.assertIn("redis://:MARK@n1", (results / "log.txt").read_text())
 
 
 class Labs(InVirtualTime):

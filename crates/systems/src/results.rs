@@ -2,8 +2,9 @@
 
 mod scene;
 
-use std::fs;
-use std::path::Path;
+use std::fs::{self, File};
+use std::io::BufWriter;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use ovid_agent::text::plural;
@@ -14,7 +15,8 @@ use ovid_maelstrom::results::report::total;
 use ovid_maelstrom::run::{FinalReads, Run};
 use ovid_maelstrom::workload::Tally;
 use ovid_search::{Report, Results, repeatability};
-use ovid_trace::{Event, Trace};
+use ovid_trace::capture::{self, Story};
+use ovid_trace::{Event, History, Trace, page};
 use serde::{Deserialize, Serialize};
 
 use self::scene::Scene;
@@ -61,6 +63,7 @@ pub(crate) fn write(
     lines.extend(failed_calls(session, recording)?.map(|calls| format!("\n{calls}")));
     let different_call = session.first_different_call(recording, repeated)?;
     let explanation = lines.join("\n");
+    let explanation = if args.for_grader { explanation } else { capture::hide_credentials(&explanation) };
 
     let title = session.subject.workload.as_ref().map_or("test".to_owned(), |it| it.workload.title());
     let mut store = Results::create(&args.store, &title)?;
@@ -70,6 +73,7 @@ pub(crate) fn write(
     if !args.for_grader {
         store.set_replay_command(&replay);
     }
+    let application = convert(args, &recording.folder).context("cannot convert the record of the run")?;
     let mut events = collect_files(&recording.folder, &results)?;
 
     store.finish(&report)?;
@@ -84,7 +88,10 @@ pub(crate) fn write(
     }
     .mark(&report, &explanation);
     let name = if report.validity == Validity::Valid { "messages.html" } else { "failure.html" };
-    let page = store.write_page(name, Trace::new(events), &report)?;
+    let page = match application {
+        Some(it) => write_story(results.join(name), events, it, &report, &replay)?,
+        None => store.write_page(name, Trace::new(events), &report)?,
+    };
 
     lines.extend(report.remarks.iter().map(|remark| format!("\nNote: {remark}")));
     lines.push(describe_load(session.subject, recording, run.as_ref()));
@@ -116,6 +123,30 @@ pub(crate) fn write(
         run: args.for_grader.then(|| recording.for_grader()),
         text: lines.join("\n"),
     })
+}
+
+/// The page of a lab has no story, and its trace follows the rules of the master.
+fn convert(args: &SystemArgs, folder: &Path) -> std::io::Result<Option<Story>> {
+    if args.for_grader {
+        capture::convert(folder).map(|_| None)
+    } else {
+        capture::convert_application(folder)
+    }
+}
+
+fn write_story(
+    path: PathBuf,
+    events: Vec<Event>,
+    mut story: Story,
+    report: &Report,
+    replay: &str,
+) -> anyhow::Result<PathBuf> {
+    story.verdict = capture::hide_credentials(&report.verdict());
+    let history = History::of(Trace::new(events));
+    File::create(&path)
+        .and_then(|file| page::write_story(&history, (&report.title, replay), &story, BufWriter::new(file)))
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(path)
 }
 
 fn write_digests(session: &Session<'_>, results: &Path) -> std::io::Result<()> {
@@ -193,7 +224,6 @@ fn describe_final_reads(reads: FinalReads, validity: Validity) -> Option<String>
 
 /// Moves the trace, the logs and the servers' files of the run in `folder` to `results`. Returns the trace.
 fn collect_files(folder: &Path, results: &Path) -> anyhow::Result<Vec<Event>> {
-    ovid_trace::capture::convert(folder).context("cannot convert the record of the run")?;
     for (from, to) in
         [("run.jsonl", "trace.jsonl"), ("log.txt", "log.txt"), ("logs", "node-logs"), ("files", "nodes")]
     {

@@ -7,7 +7,9 @@
 //! The labs' master must work without this program, so it has the same converter in Python
 //! (`master/ovid_master/trace/tracing.py`). Change both together; a test compares their results. Only the
 //! decoders of well-known protocols exist once: the master gets their results through [`decode`].
+//! [`convert_application`] adds steps that labs do not have, so the master has no copy of them.
 
+mod credentials;
 mod framing;
 mod json;
 mod merged_log;
@@ -16,7 +18,9 @@ mod ordered_map;
 mod printed;
 mod protocols;
 mod records;
+mod routes;
 mod scanner;
+mod story;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -27,12 +31,35 @@ use std::path::Path;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 
+use self::credentials::Source;
 use self::records::{Capture, Kind};
+pub use self::story::Story;
 use crate::{Event, What};
 
 /// Replaces `run.capture` in `folder` by the trace `run.jsonl` and the log `log.txt`, and returns the events
 /// of the trace. A missing capture counts as empty, and lines that cannot be parsed are skipped.
 pub fn convert(folder: &Path) -> io::Result<Vec<Event>> {
+    Ok(convert_for(Subject::Lab, folder)?.0)
+}
+
+/// Like [`convert`], but the trace hides credentials everywhere and groups routes. The log is the same.
+/// Returns the story of the run if it has requests of a decoded protocol.
+pub fn convert_application(folder: &Path) -> io::Result<Option<Story>> {
+    Ok(convert_for(Subject::Application, folder)?.1)
+}
+
+/// Replaces the credentials in a report or in a program's output by `(hidden)`.
+pub fn hide_credentials(text: &str) -> String {
+    credentials::hide(text, Source::Output)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Subject {
+    Lab,
+    Application,
+}
+
+fn convert_for(subject: Subject, folder: &Path) -> io::Result<(Vec<Event>, Option<Story>)> {
     let path = folder.join("run.capture");
     let capture = Capture::parse(&default_if_missing(fs::read(&path))?);
     let output = printed::chunks(&capture);
@@ -40,7 +67,12 @@ pub fn convert(folder: &Path) -> io::Result<Vec<Event>> {
     if let Ok(mut log) = recreate(&folder.join("log.txt")) {
         log.write_all(merged_log::text(&capture, &output).as_bytes())?;
     }
-    let events = events(&capture, &output);
+    let mut traffic = traffic::observe(&capture, subject);
+    let story = Story::of(&capture, &traffic.exchanges, std::mem::take(&mut traffic.kinds));
+    let mut events = events(&capture, traffic, &output);
+    if subject == Subject::Application {
+        events.iter_mut().for_each(hide_in_event);
+    }
     let mut trace = BufWriter::new(recreate(&folder.join("run.jsonl"))?);
     for event in &events {
         serde_json::to_writer(&mut trace, event)?;
@@ -48,7 +80,7 @@ pub fn convert(folder: &Path) -> io::Result<Vec<Event>> {
     }
     trace.flush()?;
     default_if_missing(fs::remove_file(path))?;
-    Ok(events)
+    Ok((events, story))
 }
 
 /// The messages of well-known protocols in a capture, as the JSON that the master's `protocols.py` reads.
@@ -66,10 +98,29 @@ fn default_if_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
 }
 
-fn events(capture: &Capture, output: &[printed::Chunk]) -> Vec<Event> {
+fn hide_in_event(event: &mut Event) {
+    match &mut event.what {
+        What::Send { text, .. } | What::Receive { text, .. } => {
+            *text = credentials::hide(text, Source::Message);
+        }
+        What::Command { text } | What::Answer { text } => *text = hide_credentials(text),
+        What::Note { text } => {
+            if let Some((topic, rest)) = text.split_once(": ") {
+                *text = format!("{topic}: {}", hide_credentials(rest));
+            }
+        }
+        _ => {}
+    }
+}
+
+fn events(capture: &Capture, traffic: traffic::Observed, output: &[printed::Chunk]) -> Vec<Event> {
     let mut events = lives(capture);
-    let (mut observed, remarks) = traffic::events(capture);
-    observed.extend(printed::notes(capture, output));
+    let traffic::Observed { events: mut observed, remarks, exchanges, .. } = traffic;
+    observed.extend(printed::notes_including(
+        capture,
+        output,
+        &story::output_of_failures(&exchanges, output),
+    ));
     keep_within_lives(&mut observed, &events);
     events.extend(master_events(capture));
     events.extend(partitions(capture));

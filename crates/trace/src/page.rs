@@ -33,6 +33,26 @@ pub fn write_replayable(history: &History, title: &str, command: &str, out: impl
     write_parts(&Data { command, ..Data::of(history, title) }, STYLES, SCRIPTS, out)
 }
 
+/// Writes the page of an application, which opens with its story. `command` is as in [`write_replayable`].
+#[cfg(feature = "tester")]
+pub fn write_story(
+    history: &History,
+    (title, command): (&str, &str),
+    story: &crate::capture::Story,
+    out: impl Write,
+) -> io::Result<()> {
+    let story = serde_json::to_value(story).expect("only plain fields");
+    let mut data = Data { command, story: Some(story), ..Data::of(history, title) };
+    // Messages are most of a large page, so the script copies the text of a receive from its send.
+    for event in 0..data.text.len() {
+        if history.clocks.messages().send_of(event).is_some() {
+            data.text[event].clear();
+        }
+    }
+    let styles = [STYLES, &[include_str!("page/story.css")]].concat();
+    write_parts(&data, &styles, &[SCRIPTS, STORY_SCRIPTS].concat(), out)
+}
+
 /// Writes the interactive page for stepping through a simulated run.
 #[cfg(feature = "service")]
 pub fn write_steps(history: &History, title: &str, steps: &steps::Steps, out: impl Write) -> io::Result<()> {
@@ -80,6 +100,13 @@ const SCRIPTS: &[&str] = &[
     include_str!("page/panel.js"),
     include_str!("page/verdict.js"),
     include_str!("page/main.js"),
+];
+#[cfg(feature = "tester")]
+const STORY_SCRIPTS: &[&str] = &[
+    include_str!("page/story/calls.js"),
+    include_str!("page/story/causes.js"),
+    include_str!("page/story/tree.js"),
+    include_str!("page/story.js"),
 ];
 /// An event's text is truncated to this many characters, and its full length is shown.
 const TEXT_CHARS_MAX: usize = 4000;
@@ -131,6 +158,9 @@ struct Data<'a> {
     /// Present only on the page for stepping through a simulated run.
     #[serde(skip_serializing_if = "Option::is_none")]
     steps: Option<serde_json::Value>,
+    /// Present only on the page of an application.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    story: Option<serde_json::Value>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -193,6 +223,7 @@ impl<'a> Data<'a> {
             links,
             types,
             steps: None,
+            story: None,
         }
     }
 }

@@ -13,8 +13,9 @@ from ovid_master.trace import line_protocols
 from ovid_master.trace.framing import Frame, Stream, frame_limits
 
 # Most labs have a protocol of their own, and need no further process. In all that ovid knows, one end begins with a
-# line of HTTP, a value of Redis, a handshake of TLS, or a start-up message of PostgreSQL.
+# header of a proxy, a line of HTTP, a value of Redis, a handshake of TLS, or a start-up message of PostgreSQL.
 CANDIDATE = re.compile(
+    rb"PROXY |\r\n\r\n\0\r\nQUIT\n|"
     rb"[\r\n]*\S+ \S+ HTTP/|[-$=!*~>%|+:,#(_][^\r\n]*\r\n|\x16\x03|\0\0..(?:\0\x03|\x04\xd2)", re.DOTALL
 )
 # Less than the grader gives the master for ending a run.

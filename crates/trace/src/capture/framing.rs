@@ -8,6 +8,7 @@ use ovid_agent::sorted::SortedSet;
 
 use super::json;
 use super::message_text::as_text;
+use super::protocols::Channel;
 use super::scanner::{SPACES, Scanner};
 
 /// One direction of a connection.
@@ -25,6 +26,7 @@ pub(super) struct Frame {
     pub(super) span: Range<usize>,
     /// Its kind and its text, if its protocol is known.
     pub(super) label: Option<(String, String)>,
+    pub(super) channel: Option<Channel>,
 }
 
 /// The number of messages that each of a run's streams may have.
@@ -37,7 +39,7 @@ pub(super) fn limit(streams: &[&Stream]) -> impl Fn(&Stream) -> usize + use<> {
 pub(super) fn cut(streams: &[&Stream], mut decoded: Vec<Vec<Frame>>) -> Vec<Vec<Frame>> {
     let unknown = streams.iter().zip(&decoded).filter(|(_, frames)| frames.is_empty());
     let mut guessed = guess_spans(&unknown.map(|(&stream, _)| stream).collect::<Vec<_>>()).into_iter();
-    let unlabelled = |span| Frame { span, label: None };
+    let unlabelled = |span| Frame { span, label: None, channel: None };
     for (stream, frames) in streams.iter().zip(&mut decoded) {
         if frames.is_empty() {
             frames.extend(guessed.next().into_iter().flatten().map(unlabelled));

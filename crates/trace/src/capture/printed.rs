@@ -4,16 +4,17 @@ use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use super::json::{self, Controls};
 use super::message_text::{first_chars, is_space};
 use super::ordered_map::OrderedMap;
 use super::records::{Capture, Kind};
-use super::{note, omission};
-use crate::Event;
+use super::{MASTER, note, omission};
+use crate::{Event, What};
 
 /// The lines of one process and stream whose first parts were read together. The last may be unfinished.
+#[derive(Clone)]
 pub(super) struct Chunk {
     pub(super) at_ns: u64,
     pub(super) server: i64,
@@ -53,8 +54,21 @@ pub(super) fn chunks(capture: &Capture) -> Vec<Chunk> {
     chunks
 }
 
+/// The notes of `chunks`. The output in `wanted` stays even if it is in the part that they omit.
+pub(super) fn notes_including(capture: &Capture, chunks: &[Chunk], wanted: &[Chunk]) -> Vec<Event> {
+    let mut events = notes(capture, chunks);
+    if events.iter().any(|event| event.server == MASTER) {
+        let kept: SortedSet<_> = events.iter().map(|event| (event.at_ns, event.server.clone())).collect();
+        events.extend(notes(capture, wanted).into_iter().filter(|event| {
+            matches!(&event.what, What::Note { text } if text.starts_with("stderr: "))
+                && !kept.contains(&(event.at_ns, event.server.clone()))
+        }));
+    }
+    events
+}
+
 /// A `state:` note for each change of a published state, and `stderr:` notes for all other lines.
-pub(super) fn notes(capture: &Capture, chunks: &[Chunk]) -> Vec<Event> {
+fn notes(capture: &Capture, chunks: &[Chunk]) -> Vec<Event> {
     let mut outputs: OrderedMap<i64, Output> = OrderedMap::default();
     let mut changes: OrderedMap<i64, Notes<Vec<Rc<Field>>>> = OrderedMap::default();
     let mut states: SortedMap<(i64, usize), Vec<Rc<Field>>> = SortedMap::new();

@@ -1,12 +1,13 @@
 //! Decodes the connections of well-known protocols. A decoder sees both directions, because a reply often
 //! cannot be read without its request. What no decoder takes is left to `framing`.
 //!
-//! **Invariants.** The messages of a direction cover a prefix of its bytes without gaps. The fields in which
-//! a protocol carries credentials never reach a text, even if their message is incomplete.
+//! **Invariants.** The messages of a direction cover a prefix of its bytes without gaps. Every text passes
+//! through `credentials`, even if its message is incomplete.
 
 mod http;
 mod http2;
 mod postgres;
+mod proxy;
 mod redis;
 mod side;
 #[cfg(test)]
@@ -18,38 +19,52 @@ mod websocket;
 use self::side::Side;
 use super::framing::{Frame, Stream};
 
+/// The sequence of requests and replies that a message belongs to within its connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Channel {
+    pub(super) protocol: Protocol,
+    /// The stream of HTTP/2, or else 0.
+    pub(super) stream: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Protocol {
+    Http,
+    Http2,
+    Postgres,
+    Redis,
+    /// One without visible requests.
+    #[default]
+    Other,
+}
+
 /// The messages in the two directions of a connection. The end that wrote first comes first. Beyond `limit`
 /// messages, those of one write become one.
 pub(super) fn decode(streams: [&Stream; 2], limit: impl Fn(&Stream) -> usize) -> [Vec<Frame>; 2] {
     let [mut first, mut second] = streams.map(|stream| Side::new(stream, limit(stream)));
     for _ in 0..LAYERS_MAX {
-        if let Some(decode) = decoder(first.rest(), second.rest()) {
-            decode(&mut first, &mut second);
-        } else if let Some(decode) = decoder(second.rest(), first.rest()) {
-            decode(&mut second, &mut first);
-        } else {
+        if !decode_layer(&mut first, &mut second) && !decode_layer(&mut second, &mut first) {
             break;
         }
     }
     [first, second].map(Side::finish)
 }
 
-/// The function that decodes what a client and a server with these bytes send.
-fn decoder<'a>(client: &[u8], server: &[u8]) -> Option<fn(&mut Side<'a>, &mut Side<'a>)> {
-    if client.starts_with(http2::PREFACE) {
-        Some(http2::decode)
-    } else if http::is_request(client) {
-        Some(http::decode)
-    } else if postgres::is_startup(client) {
-        Some(postgres::decode)
-    } else if tls::is_client_hello(client) {
-        Some(tls::decode)
-    } else if redis::is_exchange(client, server) {
-        Some(redis::decode)
-    } else {
-        None
-    }
+/// Returns whether the next bytes of a client and a server have a known protocol.
+fn decode_layer<'a>(client: &mut Side<'a>, server: &mut Side<'a>) -> bool {
+    let (protocol, decode): (_, fn(&mut Side<'a>, &mut Side<'a>)) = match client.rest() {
+        data if data.starts_with(http2::PREFACE) => (Protocol::Http2, http2::decode),
+        data if proxy::is_header(data) => (Protocol::Other, proxy::decode),
+        data if http::is_request(data) => (Protocol::Http, http::decode),
+        data if postgres::is_startup(data) => (Protocol::Postgres, postgres::decode),
+        data if tls::is_client_hello(data) => (Protocol::Other, tls::decode),
+        data if redis::is_exchange(data, server.rest()) => (Protocol::Redis, redis::decode),
+        _ => return false,
+    };
+    (client.protocol, server.protocol) = (protocol, protocol);
+    decode(client, server);
+    true
 }
 
-/// One protocol can hand over to another: a proxy's `CONNECT` to Postgres, and that to TLS.
-const LAYERS_MAX: usize = 3;
+/// One protocol can hand over to another: `PROXY` to HTTP, its `CONNECT` to Postgres, and that to TLS.
+const LAYERS_MAX: usize = 4;

@@ -1,5 +1,8 @@
 //! Turns the relay's part of a capture into the links and messages of a trace.
 
+mod exchanges;
+
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::ops::Range;
 
@@ -10,12 +13,24 @@ use serde_json::{Value, json};
 use super::framing::{self, Frame, Stream};
 use super::message_text::describe;
 use super::ordered_map::OrderedMap;
+use super::protocols::{Channel, Protocol};
 use super::records::{Capture, Kind, Record};
-use super::{event, protocols};
+use super::story::Exchange;
+use super::{Subject, credentials, event, protocols, routes};
 use crate::{Event, What};
 
-/// The events of all connections and datagrams, and remarks on those that are left out.
-pub(super) fn events(capture: &Capture) -> (Vec<Event>, Vec<String>) {
+pub(super) struct Observed {
+    /// Those of all connections and datagrams.
+    pub(super) events: Vec<Event>,
+    /// Remarks on the events that are left out.
+    pub(super) remarks: Vec<String>,
+    /// Empty for a lab.
+    pub(super) exchanges: Vec<Exchange>,
+    /// The kinds of their messages.
+    pub(super) kinds: SortedSet<String>,
+}
+
+pub(super) fn observe(capture: &Capture, subject: Subject) -> Observed {
     let traffic = Traffic::of(capture);
     let (mut events, mut remarks) = (Vec::new(), Vec::new());
     if traffic.opened.len() > LINKS_MAX {
@@ -34,11 +49,15 @@ pub(super) fn events(capture: &Capture) -> (Vec<Event>, Vec<String>) {
     }
     let mut messages = traffic.messages();
     messages.sort_by_key(|message| message.sent_ns);
-    label(&mut messages);
+    label(&mut messages, subject);
+    let (exchanges, kinds) = match subject {
+        Subject::Application => exchanges::pair(&traffic, &messages, capture.finish_ns),
+        Subject::Lab => Default::default(),
+    };
     for (id, message) in (0..).zip(sample(&messages, &mut remarks)) {
         events.extend(traffic.message_events(capture, message, Some(id)));
     }
-    (events, remarks)
+    Observed { events, remarks, exchanges, kinds }
 }
 
 /// For each direction with a known protocol: its link, its sender, and its messages.
@@ -67,8 +86,18 @@ struct Message<'a> {
     is_duplicate: bool,
     /// The kind and the text that a decoder has given it.
     label: Option<(String, String)>,
+    channel: Option<Channel>,
     kind: String,
     text: String,
+}
+
+impl Message<'_> {
+    /// `None` unless it is a request of HTTP.
+    fn route(&self) -> Option<String> {
+        let (kind, text) = self.label.as_ref()?;
+        let is_http = matches!(self.channel?.protocol, Protocol::Http | Protocol::Http2);
+        (is_http && kind.contains(" /")).then(|| routes::route(text))
+    }
 }
 
 /// The bytes from one end of a connection, with the time at which each offset was written and delivered.
@@ -160,11 +189,13 @@ impl<'a> Traffic<'a> {
             let Direction { stream, write_times, deliveries } = way;
             let written_ns = |offset| write_times[stream.write_ends.partition_point(|&end| end < offset)];
             let (delivered, delivered_ns) = deliveries.last().copied().unwrap_or_default();
-            for (index, &Frame { span: Range { start, end }, ref label }) in frames.iter().enumerate() {
+            for (index, &Frame { span: Range { start, end }, ref label, channel }) in
+                frames.iter().enumerate()
+            {
                 let (payload, sent_ns) = (&stream.data[start..end], written_ns(end));
                 let mut message =
                     Message { ends: (from, to), link: Some(link), payload, sent_ns, ..Message::default() };
-                message.label.clone_from(label);
+                (message.label, message.channel) = (label.clone(), channel);
                 let size = payload.len() + usize::from(has_terminator(&stream.data, &frames, index));
                 if start < delivered && delivered < start + size {
                     message.partial = Some((delivered - start, size));
@@ -231,17 +262,26 @@ fn has_terminator(data: &[u8], frames: &[Frame], index: usize) -> bool {
         && matches!(data.get(end), Some(b'\n' | 0))
 }
 
-fn label(messages: &mut [Message<'_>]) {
+fn label(messages: &mut [Message<'_>], subject: Subject) {
     for message in messages.iter_mut() {
         let is_decoded = message.label.is_some();
-        (message.kind, message.text) = message.label.take().unwrap_or_else(|| describe(message.payload));
+        let mut payload = Cow::from(message.payload);
+        if subject == Subject::Application && !is_decoded {
+            payload = credentials::mask(&payload).into();
+        }
+        (message.kind, message.text) = message.label.clone().unwrap_or_else(|| describe(&payload));
+        if subject == Subject::Application
+            && let Some(route) = message.route()
+        {
+            message.kind = route;
+        }
         match (message.partial, message.received_ns) {
             (Some(_), None) => message.text.insert_str(0, "the rest of: "),
             (Some((arrived, size)), Some(_)) if is_decoded => {
                 message.text.insert_str(0, &format!("the first {arrived} of {size} bytes of: "));
             }
             (Some((arrived, size)), Some(_)) => {
-                let (_, text) = describe(&message.payload[..arrived]);
+                let (_, text) = describe(&payload[..arrived]);
                 message.text = format!("the first {arrived} of {size} bytes: {text}");
             }
             (None, _) if message.is_duplicate => message.text.insert_str(0, "a duplicate of: "),

@@ -87,10 +87,12 @@ function foldRepeats() {
   const latest = new Map();
   const inputs = new Map();
   const first = new Map();
+  // A request that is sent again is a further request, which may be the bug.
+  const requestKinds = new Set(model.story?.kinds);
   for (let event = 0; event < model.count; event += 1) {
     const [type, server] = [model.type[event], model.server[event]];
     if (type === "start") latest.clear();
-    if (type === "send" || type === "receive") {
+    if ((type === "send" || type === "receive") && !requestKinds.has(kindName(event))) {
       const way = `${type} ${server} ${model.peer[event]} ${model.kind[event]}`;
       const before = latest.get(way);
       if (model.text[before] === model.text[event] && isLost(before) === isLost(event)) first.set(event, before);

@@ -4,12 +4,16 @@ let isDrawingDue = false;
 /** Selection listeners that optional parts of the page register. */
 const followers = [];
 
+/** The page of an application shows either its story or the diagram. */
+const isDiagramHidden = () => document.body.classList.contains("story");
+
 /** Schedules a redraw for the next frame. Repeated calls are coalesced. */
 function redraw() {
   if (isDrawingDue) return;
   isDrawingDue = true;
   requestAnimationFrame(() => {
     isDrawingDue = false;
+    if (isDiagramHidden()) return;
     drawDiagram();
     drawOverview();
   });
@@ -189,7 +193,7 @@ const PAGE_KEYS = {
 };
 
 function onKey(event) {
-  if (event.ctrlKey || event.metaKey || event.altKey || byId("help").open) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || byId("help").open || isDiagramHidden()) return;
   if (event.target.matches("input[type=search]")) return;
   const action = (event.target === canvas && CANVAS_KEYS[event.key]) || PAGE_KEYS[event.key];
   if (!action) return;

@@ -34,6 +34,7 @@ function buildModel(data) {
       built.place[event] = built.lines[built.server[event]].push(event);
     }
     const send = built.cause[event];
+    if (send >= 0 && data.story) built.text[event] = built.text[send];
     if (send >= 0) built.receives.set(send, [...(built.receives.get(send) ?? []), event]);
   }
   /** The drop events that match a send. They get no mark, because that send's arrow shows the loss. */

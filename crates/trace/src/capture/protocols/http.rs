@@ -3,8 +3,9 @@
 use httparse::{EMPTY_HEADER, Header, Request, Response, Status};
 
 use super::side::{Part, Side};
-use super::text::{HIDDEN, escaped, is_one_of, joined};
+use super::text::{escaped, is_one_of, joined};
 use super::websocket;
+use crate::capture::credentials::{Source, hide};
 use crate::capture::message_text::{KIND_CHARS_MAX, first_chars};
 
 pub(super) fn is_request(data: &[u8]) -> bool {
@@ -30,13 +31,13 @@ pub(super) fn decode(client: &mut Side<'_>, server: &mut Side<'_>) {
 }
 
 pub(super) fn header_line(name: &[u8], value: &[u8]) -> String {
-    let is_secret = is_one_of(name, &["authorization", "proxy-authorization", "cookie", "set-cookie"]);
-    format!("{}: {}", escaped(name), if is_secret { HIDDEN.to_owned() } else { escaped(value) })
+    format!("{}: {}", escaped(name), escaped(value))
 }
 
 /// The kind of a message with this first line: a request loses its query.
-pub(super) fn kind_of(line: &str) -> &str {
-    first_chars(line.split_once('?').map_or(line, |(kind, _)| kind), KIND_CHARS_MAX)
+pub(super) fn kind_of(line: &str) -> String {
+    let target = line.split_once('?').map_or(line, |(target, _)| target);
+    first_chars(&hide(target, Source::Message), KIND_CHARS_MAX).to_owned()
 }
 
 fn take_request(client: &mut Side<'_>, head: &Head<'_>, is_refused: bool) {
@@ -144,7 +145,7 @@ impl<'a> Head<'a> {
         request.version?;
         let method = request.method?;
         let line = format!("{method} {}", request.path?);
-        Some(Self { method, kind: kind_of(&line).to_owned(), line, ..Self::new(data, parsed, &room) })
+        Some(Self { method, kind: kind_of(&line), line, ..Self::new(data, parsed, &room) })
     }
 
     fn of_response(data: &'a [u8]) -> Option<Self> {

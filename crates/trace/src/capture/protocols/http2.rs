@@ -92,7 +92,8 @@ impl Reader<'_> {
             _ => return None,
         };
         let call = self.calls.get(&stream).map(|path| format!("{path} on ")).unwrap_or_default();
-        Some(part.with_footer(joined([format!("{call}stream {stream}")].into_iter().chain(headers), "\n")))
+        let footer = joined([format!("{call}stream {stream}")].into_iter().chain(headers), "\n");
+        Some(part.with_footer(footer).on_stream(stream))
     }
 
     fn headers(&mut self, stream: usize, fields: &Fields) -> Part {
@@ -116,7 +117,7 @@ impl Reader<'_> {
             }
             (None, _) => None,
         };
-        line.map_or_else(|| Part::new(&self.kind(stream, "reply"), ""), |it| Part::new(kind_of(&it), &it))
+        line.map_or_else(|| Part::new(&self.kind(stream, "reply"), ""), |it| Part::new(&kind_of(&it), &it))
     }
 
     /// For a call, its method. The server's messages add `noun`.

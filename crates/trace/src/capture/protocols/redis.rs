@@ -3,7 +3,7 @@
 //! The parser keeps its own stack, so that the depth of a value is limited only by its size.
 
 use super::side::{Part, Side};
-use super::text::{HIDDEN, SHOWN_BYTES_MAX, escaped, is_one_of, word};
+use super::text::{SHOWN_BYTES_MAX, escaped, is_one_of, word};
 use crate::capture::scanner::Scanner;
 
 /// An inline command is any line of text, so only its reply shows the protocol.
@@ -110,7 +110,6 @@ impl<'a> Value<'a> {
             }
             match token {
                 _ if text.len() > SHOWN_BYTES_MAX => break,
-                _ if self.precedes_secret(previous) => return text + HIDDEN,
                 Token::Word(bytes) => text += &word(bytes),
                 Token::Nil => text += "(nil)",
                 Token::Open => text.push('['),
@@ -119,13 +118,6 @@ impl<'a> Value<'a> {
             previous = token;
         }
         text
-    }
-
-    fn precedes_secret(&self, token: Token<'_>) -> bool {
-        let Token::Word(word) = token else { return false };
-        is_one_of(word, &["requirepass", "masterauth", "primaryauth", "auth-pass", "sentinel-pass"])
-            || is_one_of(word, &["AUTH", "AUTH2", "SETUSER"])
-                && is_one_of(self.name(), &["AUTH", "HELLO", "MIGRATE", "ACL"])
     }
 }
 

@@ -6,12 +6,16 @@
 use std::ops::Range;
 
 use super::text::{SHOWN_BYTES_MAX, beginning};
+use super::{Channel, Protocol};
+use crate::capture::credentials::{Source, hide};
 use crate::capture::framing::{Frame, Stream};
 use crate::capture::message_text::{TEXT_CHARS_MAX, first_chars, shortened};
 
 pub(super) struct Side<'a> {
     stream: &'a Stream,
     limit: usize,
+    /// The protocol of the next messages.
+    pub(super) protocol: Protocol,
     messages: Vec<(Range<usize>, Part)>,
 }
 
@@ -21,6 +25,7 @@ pub(super) struct Part {
     text: String,
     /// Headers and the like. They follow the text, because an arrow has room only for the first words.
     footer: String,
+    channel: Channel,
 }
 
 /// The first part of the highest rank gives a message its kind.
@@ -36,7 +41,7 @@ pub(super) enum Rank {
 
 impl<'a> Side<'a> {
     pub(super) fn new(stream: &'a Stream, limit: usize) -> Self {
-        Self { stream, limit, messages: Vec::new() }
+        Self { stream, limit, protocol: Protocol::Other, messages: Vec::new() }
     }
 
     /// The bytes that are not decoded yet.
@@ -66,6 +71,7 @@ impl<'a> Side<'a> {
     pub(super) fn add(&mut self, size: usize, mut part: Part, is_related: bool) {
         let span = self.offset()..self.offset() + size.min(self.rest().len());
         assert!(!span.is_empty(), "a decoder must advance");
+        part.channel.protocol = self.protocol;
         if span.len() < size {
             append(&mut part.text, "(incomplete)");
         }
@@ -81,12 +87,13 @@ impl<'a> Side<'a> {
     }
 
     pub(super) fn finish(self) -> Vec<Frame> {
-        let frame = |(span, Part { kind, text, footer, .. }): (Range<usize>, Part)| {
+        let frame = |(span, Part { kind, text, footer, channel, .. }): (Range<usize>, Part)| {
+            let [text, footer] = [text, footer].map(|it| hide(&it, Source::Message));
             let mut text = shortened(text.trim_end_matches(['\r', '\n', ' ']), span.len());
             if !footer.is_empty() {
                 text.extend([if text.is_empty() { "" } else { "\n\n" }, &shortened(&footer, span.len())]);
             }
-            Frame { span, label: Some((kind, text)) }
+            Frame { span, label: Some((kind, text)), channel: Some(channel) }
         };
         self.messages.into_iter().map(frame).collect()
     }
@@ -101,7 +108,8 @@ impl<'a> Side<'a> {
 impl Part {
     pub(super) fn new(kind: &str, text: impl Into<String>) -> Self {
         let kind = first_chars(kind, NAME_CHARS_MAX).to_owned();
-        Self { rank: Rank::Content, kind, text: text.into(), footer: String::new() }
+        let text = text.into();
+        Self { rank: Rank::Content, kind, text, footer: String::new(), channel: Channel::default() }
     }
 
     pub(super) fn with_rank(self, rank: Rank) -> Self {
@@ -110,6 +118,11 @@ impl Part {
 
     pub(super) fn with_footer(self, footer: String) -> Self {
         Self { footer, ..self }
+    }
+
+    pub(super) fn on_stream(mut self, stream: usize) -> Self {
+        self.channel.stream = stream;
+        self
     }
 
     fn absorb(&mut self, next: Self) {

@@ -81,7 +81,7 @@ fn postgres_remembers_statements_and_their_types_across_an_error() {
             "prepare | select $1",
             "SELECT | select $1\n$1=-7",
             "SELECT | select $1\n$1=-7",
-            "ALTER | /* a */ alter role ann password (hidden)",
+            "ALTER | /* a */ alter role ann password '(hidden)'",
             "START_REPLICATION | START_REPLICATION",
             "standby status | written 1/2A, flushed 1/2A, applied 1/2A",
         ]
@@ -258,7 +258,7 @@ fn frames(conversation: &Conversation) -> [Vec<Frame>; 2] {
     let both = decode(streams.each_ref(), |_| LIMIT);
     for (frames, stream) in both.iter().zip(&streams) {
         let mut offset = 0;
-        for Frame { span, label } in frames {
+        for Frame { span, label, .. } in frames {
             assert!(span.start == offset && offset < span.end && span.end <= stream.data.len());
             let (kind, text) = label.as_ref().unwrap();
             assert!(!kind.is_empty() && text.chars().count() < 4100);
@@ -285,9 +285,10 @@ fn conversations() -> [Conversation; 6] {
 }
 
 #[test]
-fn cookies_are_hidden() {
-    for name in ["Cookie", "set-cookie"] {
-        assert_eq!(super::http::header_line(name.as_bytes(), b"session=s3cret"), format!("{name}: (hidden)"));
+fn a_protocol_is_decoded_after_the_header_of_a_proxy() {
+    for header in ["PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n", "\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x02ab"] {
+        let [client, _] = shown(&texts(&[header, "*2\r\n$4\r\nAUTH\r\n$1\r\nx\r\n"], &[]));
+        assert_eq!(client[1..], ["AUTH | AUTH (hidden)"]);
     }
 }
 

@@ -56,6 +56,4 @@ pub(super) fn is_one_of(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// The placeholder for a redacted credential.
-pub(super) const HIDDEN: &str = "(hidden)";
 pub(super) const SHOWN_BYTES_MAX: usize = 4 * (TEXT_CHARS_MAX + 1);

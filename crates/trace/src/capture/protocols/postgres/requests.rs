@@ -1,8 +1,9 @@
 //! What a client sends after its start-up message.
 
 use super::{COPY, Copying, Formats, Portal, STARTUP, Session, Statement, routine, values};
+use crate::capture::credentials::{HIDDEN, Source, hide};
 use crate::capture::protocols::side::{Part, Rank};
-use crate::capture::protocols::text::{HIDDEN, beginning, escaped, joined};
+use crate::capture::protocols::text::{beginning, escaped, joined};
 use crate::capture::scanner::Scanner;
 
 impl Session {
@@ -13,7 +14,7 @@ impl Session {
             b'Q' => {
                 self.current = Portal::default();
                 self.copying = Copying::No;
-                let sql = without_password(body.c_string()?);
+                let sql = escaped(body.c_string()?.trim_ascii());
                 Part::new(&verb(&sql), sql)
             }
             b'P' => self.parse(&mut body)?,
@@ -37,6 +38,7 @@ impl Session {
             b'C' => routine("Close"),
             b'X' => routine("Terminate"),
             b'F' => Part::new("function call", format!("OID {}", body.big_endian(4)?)),
+            // The message is nothing but the credential.
             b'p' => Part::new(STARTUP, format!("password {HIDDEN}")),
             b'd' => self.copy_data(body.rest())?,
             b'c' => {
@@ -53,9 +55,9 @@ impl Session {
 
     fn parse(&mut self, body: &mut Scanner<'_>) -> Option<Part> {
         let name = body.c_string()?;
-        let sql = without_password(body.c_string()?);
+        let sql = escaped(body.c_string()?.trim_ascii());
         let parameters = list(body, |body| body.array().map(u32::from_be_bytes))?;
-        let repeated = beginning(&sql, REPEATED_CHARS_MAX);
+        let repeated = beginning(&hide(&sql, Source::Message), REPEATED_CHARS_MAX);
         self.just_parsed = Some(self.statements.len());
         self.prepared.insert(name.to_vec(), self.statements.len());
         self.statements.push(Statement { sql: repeated, parameters, columns: Vec::new() });
@@ -109,21 +111,6 @@ fn verb(mut sql: &str) -> String {
     }
     let word = sql.split(|c: char| !c.is_ascii_alphabetic() && c != '_').next();
     word.filter(|word| !word.is_empty()).map_or_else(|| "query".to_owned(), str::to_uppercase)
-}
-
-/// Ends a statement at `PASSWORD '…'`, or at the `password=…` of a connection string.
-fn without_password(sql: &[u8]) -> String {
-    let sql = escaped(sql.trim_ascii());
-    let lower = sql.to_ascii_lowercase();
-    let first_quote = lower.find('\'').unwrap_or(lower.len());
-    let mut ends = lower.match_indices("password").map(|(start, word)| start + word.len());
-    let end = ends.find(|&end| {
-        let value = lower[end..].trim_start();
-        let is_apart = value.len() < lower.len() - end;
-        is_apart && ["'", "e'", "$"].iter().any(|quote| value.starts_with(quote))
-            || !is_apart && value.starts_with('=') && first_quote < end
-    });
-    end.map(|end| format!("{} {HIDDEN}", &sql[..end])).unwrap_or(sql)
 }
 
 /// How much of a prepared statement each of its executions shows.

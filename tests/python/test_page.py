@@ -54,20 +54,20 @@ if sys.argv[1] == "serve":
             connection.sendall(b"\n")
 def query(sql):
     return b"\0\0\0\x11\0\3\0\0user\0me\0\0Q" + struct.pack("!I", 5 + len(sql)) + sql + b"\0"
-request = b"GET /?token=MARK HTTP/1.1\r\nHost: n1\r\nAuthorization: Bearer MARK\r\n\r\n"
+request = b"GET /?token=s3cret HTTP/1.1\r\nHost: n1\r\nAuthorization: Bearer s3cret\r\n\r\n"
 for data in (
     request,
     b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 8000\r\n" + request,
     b"an unknown preamble\r\n" + request,
-    query(b"alter role a password'MARK'"),
-    query(b"create subscription s connection 'postgresql://me:MARK@n1/db' publication p"),
-    b'{"user": "ann", "password": "MARK"}\n',
-    b"\1\xffamqp://me:MARK@n1",
+    query(b"alter role a password's3cret'"),
+    query(b"create subscription s connection 'postgresql://me:s3cret@n1/db' publication p"),
+    b'{"user": "ann", "password": "s3cret"}\n',
+    b"\1\xffamqp://me:s3cret@n1",
 ):
     with socket.create_connection(("n1", 8000)) as connection:
         connection.sendall(data)
         connection.recv(100)
-sys.exit("cannot use redis://:MARK@n1")
+sys.exit("cannot use redis://:s3cret@n1")
 """
 GO_TESTS = """package it
 import ("net"; "testing"; "time")
@@ -93,11 +93,18 @@ class Page:
         self.data = json.loads(re.search(r'id="trace">(.*?)</script>', self.html)[1])
         if "story" in self.data:
             texts = self.data["text"]
-            self.data["text"] = [text if send < 0 else texts[send] for text, send in zip(texts, self.data["cause"])]
+            self.data["text"] = [
+                text if send < 0 else texts[send] for text, send in zip(texts, self.data["cause"])
+            ]
 
     def messages(self):
         labelled = zip(self.data["kind"], self.data["text"])
         return "\n".join(f"{self.data['kinds'][kind]} | {text}" for kind, text in labelled if kind >= 0)
+
+    def requests(self):
+        """Each request of the story with its reply, and whether that is an error."""
+        words, rows = self.data["story"]["words"], self.data["story"]["exchanges"]
+        return "\n".join(f"{words[row[3]]} {'=>' if row[5] == 0 else '=/>'} {words[row[4]]}" for row in rows)
 
     def find(self, pattern):
         """The row and the second of each event whose text matches."""
@@ -117,8 +124,8 @@ class WithPage(InFolder):
 class Protocols(WithPage):
     def check(self, page, *expected):
         for message in expected:
-            self.assertIn(message, page.messages())
-        self.assertNotRegex(page.messages(), r"(?m)^binary \||s3cret")
+            self.assertIn(message, page.requests() if re.search(" =/?> ", message) else page.messages())
+        self.assertNotRegex(page.messages() + page.requests(), r"(?m)^binary \||s3cret")
 
     def test_postgresql(self):
         self.put("sql.py", SQL)
@@ -127,6 +134,9 @@ class Protocols(WithPage):
             "startup | password (hidden)",
             'INSERT | insert into t values ($1, $2)\n$1=70000 $2="<b>a b"',
             "error | ERROR 23505: duplicate key",
+            '$1=70000 $2="<b>a b" => INSERT 0 1',
+            '$1=1 $2="<b>a b" =/> ERROR 23505',
+            "alter role ann password '(hidden)' => ALTER ROLE",
             "COPY data | 2\t\\N",
             'result | id=1 name="<b>a b"\nid=2 name=NULL\nid=70000',
             "a=-10000.050 b=1999-01-02T03:00:00 c=00000000-0000-0000-0000-000000000001 d={1,NULL} e=0.5",
@@ -139,6 +149,7 @@ class Protocols(WithPage):
         test = "redis-cli -a s3cret -h n2 replicaof n1 6379; sleep 2; redis-cli -3 -a s3cret -h n1 <commands"
         page = self.page(f'[servers]\ncount = 2\nrun = "{server}"\n[test]\nonce = "{test}"', 0)
         self.check(page, "AUTH | AUTH (hidden)", "snapshot | ", "reply | a 1", "error | WRONGTYPE")
+        self.check(page, "hgetall h => a 1", "incr h =/> WRONGTYPE")
         self.assertIn("n2", dict(page.find("hset h a 1")))
 
     def test_grpc(self):
@@ -151,6 +162,8 @@ class Protocols(WithPage):
             self.page(system, 0, PATH=f"{CI_PYTHON.parent}:{os.environ['PATH']}"),
             'Put | {1: "k", 2: "two"}\n\n/etcdserverpb.KV/Put on stream 3',
             "Put reply | {1: {1: ",
+            'Put {1: "k", 2: "two"} => {1: ',
+            "Put {} =/> INVALID_ARGUMENT",
             "Put error | INVALID_ARGUMENT: etcdserver: key is not provided",
         )
 
@@ -158,15 +171,15 @@ class Protocols(WithPage):
 class Credentials(WithPage):
     def test_the_page_and_the_trace_hide_them_in_any_message_and_the_log_keeps_its_own(self):
         self.put("wire.py", WIRE)
-        system = '[servers]\nrun = "python3 wire.py serve"\n[test]\nonce = "python3 wire.py --token MARK"'
+        system = '[servers]\nrun = "python3 wire.py serve"\n[test]\nonce = "python3 wire.py --token s3cret"'
         page = self.page(system, 1)
         results = self.folder / "store/latest"
         for text in page.html, (results / "trace.jsonl").read_text():
-            self.assertNotRegex(text, f"MARK|{b'MARK'.hex(' ')}")
+            self.assertNotRegex(text, f"s3cret|{b's3cret'.hex(' ')}")
         for kept in "Host: n1", "password'(hidden)'", "me:(hidden)@n1/db", '"user": "ann"', "6d 65 3a 2a":
             self.assertIn(kept, page.messages())
         self.assertTrue(page.find(r"stderr: cannot use redis://:\(hidden\)@n1"))
-        self.assertIn("redis://:MARK@n1", (results / "log.txt").read_text())
+        self.assertIn("redis://:s3cret@n1", (results / "log.txt").read_text())
 
 
 class Labs(InVirtualTime):

@@ -16,7 +16,8 @@ from ovid_master.trace.framing import Frame, Stream, frame_limits
 # header of a proxy, a line of HTTP, a value of Redis, a handshake of TLS, or a start-up message of PostgreSQL.
 CANDIDATE = re.compile(
     rb"PROXY |\r\n\r\n\0\r\nQUIT\n|"
-    rb"[\r\n]*\S+ \S+ HTTP/|[-$=!*~>%|+:,#(_][^\r\n]*\r\n|\x16\x03|\0\0..(?:\0\x03|\x04\xd2)", re.DOTALL
+    rb"[\r\n]*\S+ \S+ HTTP/|[-$=!*~>%|+:,#(_][^\r\n]*\r\n|\x16\x03|\0\0..(?:\0\x03|\x04\xd2)",
+    re.DOTALL,
 )
 # Less than the grader gives the master for ending a run.
 DECODE_SECONDS = 8

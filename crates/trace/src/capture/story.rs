@@ -110,7 +110,7 @@ pub(super) fn output_of_failures(exchanges: &[Exchange], output: &[Chunk]) -> Ve
         ends.insert((exchange.ends.1, exchange.replied_ns.unwrap_or(exchange.ended_ns)));
     }
     let is_near = |&&Chunk { server, at_ns, .. }: &&Chunk| {
-        let near = (server, at_ns.saturating_sub(NEAR_NS))..=(server, at_ns.saturating_add(NEAR_NS));
+        let near = (server, at_ns.saturating_sub(AFTER_NS))..=(server, at_ns.saturating_add(BEFORE_NS));
         ends.range(near).next().is_some()
     };
     output.iter().filter(is_near).cloned().collect()
@@ -120,4 +120,6 @@ const TEXT_CHARS_MAX: usize = 400;
 /// With more exchanges than this, those that succeed keep less of their texts.
 const DETAILED_EXCHANGES_MAX: usize = 2000;
 const BRIEF_CHARS_MAX: usize = 80;
-const NEAR_NS: u64 = 20_000_000;
+/// How much output is kept before and after the end of a failed request.
+const BEFORE_NS: u64 = 250_000_000;
+const AFTER_NS: u64 = 20_000_000;

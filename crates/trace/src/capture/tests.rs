@@ -8,8 +8,8 @@ use std::process::Command;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
 
-use super::{convert, decode};
-use crate::Event;
+use super::{convert, convert_application, decode};
+use crate::{Event, History, Trace, page};
 
 #[test]
 fn both_converters_agree_on_mixed_runs() {
@@ -30,6 +30,52 @@ fn a_link_in_place_of_a_result_is_not_followed() {
     }
     assert_eq!(convert(folder.path()).unwrap().len(), 2);
     assert!(!target.exists());
+}
+
+#[test]
+fn a_long_story_has_every_request_and_the_output_of_the_one_that_fails() {
+    const COUNT: usize = 10_100;
+    let mut run = Run::new(0);
+    for number in 0..COUNT {
+        let status = if number == COUNT / 2 { 500 } else { 200 };
+        let request = format!("GET /orders/{number} HTTP/1.1\r\nHost: n1\r\n\r\n");
+        let reply = format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n");
+        for (from, to, data) in [(3, 2, request), (2, 3, reply)] {
+            let ends = format!(r#""link": 1, "from": {from}, "to": {to}"#);
+            run.add("write", format_args!(r#"{ends}, "data": "{}""#, BASE64_STANDARD.encode(&data)));
+            run.add("deliver", format_args!(r#"{ends}, "size": {}"#, data.len()));
+            if to == 2 {
+                run.print(2, &format!("order {number} gets {status}\n"));
+            }
+        }
+    }
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("run.capture"), run.text).unwrap();
+    let story = convert_application(folder.path()).unwrap().unwrap();
+    let data = json!(story);
+    assert_eq!(data["exchanges"].as_array().unwrap().len(), COUNT);
+    assert_eq!(data["kinds"], json!(["GET /orders/N", "HTTP 200", "HTTP 500"]));
+
+    let history = History::of(Trace::read(&[folder.path().join("run.jsonl")]).unwrap());
+    let mut html = Vec::new();
+    page::write_story(&history, ("", ""), &story, &mut html).unwrap();
+    let html = String::from_utf8(html).unwrap();
+    assert!(html.contains("order 5050 gets 500") && !html.contains("order 4000 gets"));
+    assert!(html.len() < 5 << 20, "{} bytes", html.len());
+}
+
+#[test]
+fn the_story_accepts_any_run_and_leaves_the_log_as_it_is() {
+    for seed in 0..SEEDS {
+        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for folder in &folders {
+            fs::write(folder.path().join("run.capture"), mixed_run(seed)).unwrap();
+        }
+        convert(folders[0].path()).unwrap();
+        convert_application(folders[1].path()).unwrap();
+        let [lab, application] = folders.map(|folder| fs::read(folder.path().join("log.txt")).unwrap());
+        assert_eq!(lab, application);
+    }
 }
 
 fn assert_converters_agree(captures: &[String]) {

@@ -255,6 +255,7 @@ function start() {
     readColours();
     redraw();
   });
+  if (model.story) return;
   drawDiagram();
   drawOverview();
 }

@@ -30,7 +30,14 @@ function verdictSection() {
   const [headline, ...rest] = model.story.verdict.split("\n");
   const look = { valid: "good", INVALID: "bad" }[headline.match(/^\w+/)?.[0]] ?? "warn";
   const findings = rest.join("\n").trim();
-  return make("section", { id: "verdict", className: look }, make("h2", {}, headline), findings && make("pre", { tabIndex: 0 }, findings));
+  // A long quotation of output would push the request out of sight.
+  const brief = findings.replace(/^( +\| ).*\n(?:\1.*\n)+(?=\1.*\n\1)/gm, "$1…\n");
+  const text = make("pre", { tabIndex: 0 }, brief);
+  const more = linkButton("all lines", () => {
+    text.textContent = findings;
+    more.remove();
+  });
+  return make("section", { id: "verdict", className: look }, make("h2", {}, headline), findings && text, brief === findings ? "" : more);
 }
 
 /** The requests that are nearest to the first evidence of the failure. They come from its host if it has any. */
@@ -44,7 +51,7 @@ function suspects() {
   const isWrong = (root) => root && (root.isTroubled || root.outcome !== "success");
   const wrong = isWrong(last) ? last : (own.length ? own : earlier.filter(isOfTest)).findLast((root) => root.isTroubled);
   // A command that fails without a failed request may have failed to connect.
-  const blocked = command && !isWrong(last) ? obstacles(host, last?.ended ?? since, at, false) : [];
+  const blocked = command && !isWrong(last) ? obstacles(host, last?.ended ?? since, at) : [];
   return { host, at, wrong, last: last === wrong ? undefined : last, blocked };
 }
 
@@ -58,8 +65,9 @@ function failureSection({ host, at, wrong, last, blocked }) {
   const parts = [];
   if (blocked.length) {
     const why = [...new Set(blocked.map((met) => describeOutage(met, at)))].join(", and ");
-    parts.push(make("article", { className: "bad" }, make("p", { className: "sentence" }, `${serverName(host)} may have got no connection: ${why}.`)));
+    parts.push(make("article", { className: "bad" }, make("p", { className: "sentence" }, `${serverName(host)} may have failed to reach a server: ${why}.`)));
   }
+  if (wrong && last) parts.push(remark("The last request that went wrong, which may be unrelated:"));
   if (wrong) parts.push(requestCard(wrong));
   if (last) parts.push(remark(`The last request ${last.client === host ? "of" : "to"} ${serverName(host)} before the failure succeeded:`), requestCard(last));
   if (!parts.length) parts.push(remark("No request failed before this."));

@@ -77,7 +77,8 @@ impl Pairing {
         };
         let contents = self.contents(text);
         if is_request {
-            let has_name = self.protocol != Protocol::Http2 || kind.contains(' ');
+            let has_name =
+                if self.protocol == Protocol::Http2 { kind.contains(' ') } else { kind != "prepare" };
             self.waiting.push_back(self.exchanges.len());
             self.exchanges.push(Exchange {
                 ends: message.ends,

@@ -17,6 +17,8 @@ const CANDIDATES_MAX = 64;
 const LOG_SLACK_NS = 2e6;
 /** A request that is younger than this when the run ends has not failed. */
 const YOUNG_NS = 1e9;
+/** A call that is still open this long after its request has failed counts as abandoned. */
+const LINGER_NS = 1e8;
 
 /** The number of items at the start of a sorted array for which `isBefore` holds. */
 function countBefore(items, isBefore) {
@@ -68,7 +70,11 @@ function readCalls({ words, exchanges }) {
 }
 
 function hasFailed(call) {
-  if (call.outcome === "unanswered") return call.ended - call.sent >= YOUNG_NS && (call.canCall || outagesOf(call).length > 0);
+  if (call.outcome === "unanswered") {
+    // A database may be in a blocking command, and any server may be about to reply.
+    const isOverdue = call.canCall && call.ended - call.sent >= YOUNG_NS;
+    return isOverdue || call.parent?.outcome === "error" || outagesOf(call).length > 0;
+  }
   return !["success", "rejected", "unrecorded"].includes(call.outcome);
 }
 
@@ -99,6 +105,9 @@ function attributeCalls() {
     [, call.parent] = scored.reduce((best, next) => ((next[0] - best[0] || best[1].left - next[1].left) > 0 ? next : best));
     call.rivals = open.length - 1;
     call.parent.children.push(call);
+    // The trace shows the end of a connection only once both ends have closed it, which can be much later.
+    const isPending = ["closed", "reset", "unanswered"].includes(call.outcome) && call.ended > call.parent.left + LINGER_NS;
+    if (isPending && call.parent.outcome === "error") Object.assign(call, { outcome: "abandoned", ended: call.parent.left });
   }
 }
 

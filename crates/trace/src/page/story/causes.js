@@ -14,12 +14,20 @@ const faults = [...topicOf.keys()]
   });
 /** The periods in which a host was out of service or links were cut. */
 const outages = [...model.spans.filter((span) => !isTestRow(span.server) || span.what === "paused"), ...model.partitions].map(readOutage);
-/** The hosts that each host calls at some time. */
+outages.sort((one, other) => one.from - other.from);
+/** The hosts that each host calls at some time, in any protocol. The caller is the end that writes first. */
 const peersOf = model.servers.map(() => new Set());
 for (const call of calls) peersOf[call.client]?.add(call.server);
+const usedLinks = new Set();
+model.type.forEach((type, event) => {
+  if (type !== "send" || usedLinks.has(model.link[event])) return;
+  usedLinks.add(model.link[event]);
+  const [host, peer] = [model.server[event], model.peer[event]];
+  if (!isTestRow(peer) && !peersOf[peer].has(host)) peersOf[host].add(peer);
+});
 
 function mentions(fault, host) {
-  return fault.text.split(/[\s,:()]+/).includes(model.servers[host]);
+  return fault.text.split(/[\s,:()+]+/).includes(model.servers[host]);
 }
 
 function readOutage(period) {
@@ -44,11 +52,11 @@ function outagesOf({ client, server, sent, ended }) {
   return outages.filter(isMet).map((outage) => ({ outage, client, server }));
 }
 
-/** The outages that may have kept a host from connecting during a period. */
-function obstacles(host, sent, ended, isCertain) {
-  const servers = isCertain && !peersOf[host].size ? model.servers.keys() : peersOf[host];
+/** The outages that may have kept a host from reaching others. One that has never called may need any. */
+function obstacles(host, sent, ended) {
+  const servers = peersOf[host].size ? peersOf[host] : [...model.servers.keys()].filter((server) => !isTestRow(server));
   const met = [...servers].flatMap((server) => outagesOf({ client: host, server, sent, ended }));
-  return met.filter(({ outage }) => outage.host !== host);
+  return met.filter(({ outage }) => outage.host !== host).sort((one, other) => one.outage.from - other.outage.from);
 }
 
 function describeOutage({ outage, client, server }, since) {
@@ -74,7 +82,7 @@ function findCause(call) {
     faults: met.map(({ outage }) => outage.fault).filter(Boolean),
   });
   if (call.outcome === "unconnected") {
-    const met = obstacles(call.client, call.sent - EFFECT_NS, call.sent, true);
+    const met = obstacles(call.client, call.sent - EFFECT_NS, call.sent);
     return met.length ? cause("probably because ", met) : null;
   }
   const met = outagesOf(call);
@@ -86,9 +94,9 @@ function findCause(call) {
     if (outage) return cause("probably because the connection dates from before ", [{ outage: { ...outage, from: call.sent } }]);
   } else if (call.canCall) {
     const isLogged = call.output.some(({ event, isShared }) => !isShared && NO_CONNECTION.test(model.text[event]));
-    const blocked = obstacles(call.server, call.received, call.left, isLogged);
+    const blocked = obstacles(call.server, call.received, call.left);
     const name = serverName(call.server);
-    if (blocked.length) return cause(isLogged ? `${name} got no connection, probably because ` : `${name} may have got no connection: `, blocked);
+    if (blocked.length) return cause(isLogged ? `${name} got no connection, probably because ` : `${name} may have failed to reach another server: `, blocked);
     if (isLogged) return cause(`${name} got no connection, as its log says`, []);
   }
   // The trace does not say when a delay or a full disk ends.
@@ -107,6 +115,7 @@ function resultOf(call) {
   return {
     closed: `no reply before the connection was closed${lost}`,
     reset: `no reply before the connection was reset${lost}`,
+    abandoned: `no reply before ${serverName(call.client)} gave up${lost}`,
     cancelled: "no reply before it was cancelled",
     unanswered: `no reply before the run ended${lost}`,
     unrecorded: "no reply before the recording ended",

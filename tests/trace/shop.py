@@ -15,7 +15,7 @@ import urllib.request
 class Database(socketserver.StreamRequestHandler):
     """Answers the inline commands of Redis. The key `slow` takes five seconds."""
 
-    def handle(self):
+    def handle(self) -> None:
         while line := self.rfile.readline():
             if line.startswith(b"*"):
                 line = [self.rfile.readline() for _ in range(4)][-1]
@@ -24,7 +24,7 @@ class Database(socketserver.StreamRequestHandler):
 
 
 class Api(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
+    def do_GET(self) -> None:
         key, status = self.path.rpartition("/")[2].encode(), 200
         try:
             with socket.create_connection(("db", 6379), timeout=3) as db:
@@ -37,18 +37,18 @@ class Api(http.server.BaseHTTPRequestHandler):
         self.send_response(status)
         self.end_headers()
 
-    def log_message(self, *_):
+    def log_message(self, *_: object) -> None:
         pass
 
 
-def get(path):
+def get(path: str) -> None:
     try:
         urllib.request.urlopen(f"http://api:8000/{path}").read()
     except urllib.error.URLError as error:
         sys.exit(f"{path}: {error}")
 
 
-def control(*words):
+def control(*words: str) -> None:
     subprocess.run(["ovid-control", *words], check=True)
 
 

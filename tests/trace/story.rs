@@ -49,7 +49,8 @@ fn routes_are_grouped_and_guesses_are_marked_and_the_diagram_folds_no_request() 
     let Some(mut browser) = browser() else { return };
     let _folder = open(&mut browser, "valid");
     assert!(browser.text("#verdict").starts_with("valid"));
-    assert!(browser.text("#routes tbody").starts_with("api: GET /orders/N300"));
+    let cells = [1, 2, 3].map(|column| browser.text(&format!("#routes td:nth-child({column})")));
+    assert_eq!(cells, ["api: GET /orders/N", "30", "0"]);
     let has_own_call = "ovid.roots.map(({ request, children }) => \
                         +(children.length === 1 && request.endsWith(children[0].request.slice(5))))";
     assert_eq!(browser.numbers(has_own_call), [1; 33]);

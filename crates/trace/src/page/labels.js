@@ -66,7 +66,9 @@ function labelOf(send, most) {
   const contents = model.text[send].replace(/"\w+": ?"([^"]*)",?/, (field, value) => (value === kind ? "" : field))
     .replace(/"from": ?\d+,/, "").replace(/": ?/g, "=").replace(/["{}]/g, "");
   const count = copies.has(send) ? `×${copies.get(send)} ` : "";
-  const hasKind = contents.toLowerCase().startsWith(kind.toLowerCase());
+  // A route has `N` where its request has an id.
+  const stem = model.story ? kind.replace(/^(\w+ \/).*/, "$1") : kind;
+  const hasKind = contents.toLowerCase().startsWith(stem.toLowerCase());
   return shorten(count + (hasKind ? contents : `${kind} ${contents}`.trim()), Math.min(most, 60));
 }
 

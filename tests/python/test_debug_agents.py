@@ -1,6 +1,7 @@
 """The real pdb, debugpy and jdb stop a server while virtual time stands still, and leave the run as it was."""
 
 import os
+import platform
 import re
 import shutil
 import socket
@@ -52,6 +53,27 @@ CLIENT = """import socket
 connection = socket.create_connection(("n1", 8000), 1)
 connection.sendall(b"river\\n")
 assert connection.recv(9) == b"river\\n"
+"""
+CHANGED = "loading it has changed this run"
+JOURNAL = """import os, time
+with open("journal", "wb", buffering=0) as journal:
+    for number in range(20):
+        if number == 3:
+            STATEMENT
+        if number == 9:
+            import dataclasses, json, traceback
+        journal.write(b"entry")
+        os.fsync(journal.fileno())
+"""
+# It fails in half of the seeds, and with pdb in the other half.
+NOTICES_PDB = "import os, sys\nsys.exit((os.urandom(1)[0] + ('pdb' in sys.modules)) % 2)\n"
+THREADS = """import threading, time
+def work():
+    for number in range(200):
+        time.sleep(0.001 * len(str(number)))
+threading.Thread(target=work).start()
+work()
+STATEMENT
 """
 needs_debugpy = unittest.skipUnless(DEBUGPY.is_dir(), "debugpy is not installed; .ci/tools installs it")
 needs_jdb = unittest.skipUnless(shutil.which("jdb"), "the JDK is not installed; .ci/tools installs it")
@@ -301,6 +323,51 @@ class Jdb(Raft):
         self.check_undisturbed(run.finish(), self.unattended(*ATTACH))
 
 
+class PdbAndTheRun(InFolder):
+    def write(self, statement, program=JOURNAL):
+        self.put("system.toml", '[test]\nonce = "python3 journal.py"\n')
+        self.put("journal.py", program.replace("STATEMENT", statement))
+
+    def attach(self, seed):
+        words = [OVID, "test", "--jobs=1", f"--seed={seed}", "--attach=test-1", "--debugger=pdb"]
+        run = Terminal(self, words, cwd=self.folder)
+        run.expect(r"\(Pdb\) ")
+        return run
+
+    def test_syncs_and_later_imports_keep_their_times(self):
+        self.write("pass")
+        usual = self.report("--seed=1", status=0)["seeds"][0]["hash"]
+        run = self.attach(1)
+        for command in ("break 8", "c", "where", "next", "clear 1"):
+            run.pdb(command)
+        run.type("c")
+        text = run.finish()
+        # The start of Python has a few more readings of the clock, which rarely add up to a tick.
+        self.assertEqual(hash_of(text) != usual, CHANGED in text, text)
+        for statement in ("breakpoint()", "import pdb; pdb.set_trace()"):
+            self.write(statement)
+            run = Terminal(self, [OVID, "test", "--seed=1"], cwd=self.folder)
+            run.expect(r"\(Pdb\) ")
+            for command in ("where", "next", "p number"):
+                run.pdb(command)
+            run.type("c")
+            self.assertIn(f"{SAME_RUN}, {usual}", run.finish())
+
+    def test_a_failure_that_pdb_hides_is_found_again(self):
+        self.write("", NOTICES_PDB)
+        seed = self.report("--seeds=99", "--shrink-limit=0", status=1)["shown"]["seed"]
+        run = self.attach(seed)
+        self.assertRegex(run.text, f"(?s){CHANGED}.*searches for it again.*Found it again")
+        run.type("c")
+        self.assertIn("INVALID", run.finish())
+
+    @unittest.skipUnless(platform.machine() == "x86_64", "threads are held only on x86-64")
+    def test_a_breakpoint_among_holds_gets_a_note(self):
+        self.write("breakpoint()", THREADS)
+        texts = (self.ovid(f"--seed={seed}", status=0) for seed in range(1, 40))
+        self.assertTrue(any("breakpoint() moves the holds" in text for text in texts))
+
+
 class OtherPrograms(InFolder):
     def start(self, *words):
         return Terminal(self, [OVID, *words, "--seed", 1], cwd=self.folder)
@@ -324,9 +391,8 @@ class OtherPrograms(InFolder):
         run.expect(r"n1 has stopped.*\(Pdb\) ")
         self.assertIn("writer.write", run.pdb("until 7") + run.pdb("where"))
         self.assertIn("river", run.pdb("p word"))
-        self.assertEqual(
-            run.pdb("!import glob; print(glob.glob('cache/**/?db.*', recursive=True))").count("db."), 1
-        )
+        cached = run.pdb("!import glob; print(glob.glob('cache/**/*.pyc', recursive=True))")
+        self.assertEqual(("asyncio" in cached, "/pdb." in cached), (True, False))
         run.type("q")
         self.assertNotIn("INVALID", run.finish())
 

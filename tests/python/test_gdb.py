@@ -399,6 +399,16 @@ class PlatformTest(WithGdb):
         self.check_rounds("rounds.go", 7)
 
     @ON_X86
+    def test_go_has_watchpoints_on_locations_in_the_language_c(self):
+        self.debug(
+            "break rounds.go:8 if round == 30; continue; delete; set language c; watch -l square;"
+            "reverse-continue; delete; print square != 900; detach",
+            [1],
+            alone,
+            source="rounds.go",
+        )
+
+    @ON_X86
     def test_an_ordinary_user_and_a_restricted_container(self):
         with tempfile.TemporaryDirectory() as folder:
             Path(folder).chmod(0o755)

@@ -32,6 +32,13 @@ def exceed_limit(event, _):
 sys.addaudithook(exceed_limit)
 time.sleep(99)
 """
+# Its pool has many different stacks, and its calls are deep.
+DRIVER = """import threading, time
+def query(depth):
+    query(depth - 1) if depth else time.sleep(99)
+for number in range(20):
+    threading.Thread(target=query, args=[number]).start()
+"""
 NODE = """#!/usr/bin/env python3
 import json, sys
 answered = 0
@@ -161,6 +168,30 @@ class Stacks(WithServer):
             self.assertIn(part, text)
         self.assertIn("self.received = 2", self.stop(f"after:n1@{self.times('send')[1]}"))
         self.assertIn("self.received = 3", self.stop("end"))
+
+    def test_the_users_frames_come_before_those_of_packages(self):
+        self.system("PYTHONPATH=lib/site-packages python3 handler.py")
+        self.edit("system.toml", "[servers]", '[servers]\nready = "true"')
+        self.put("lib/site-packages/driver.py", DRIVER)
+        self.put("handler.py", "import driver\ndef charge(amount):\n    driver.query(150)\ncharge(250)\n")
+        text = self.stop(1)
+        self.assertRegex(
+            text, r"driver.py:\d+ in query\n(.*\n){1,9} +handler.py:3 in charge\n +amount = 250\n"
+        )
+
+    def test_the_users_frames_come_before_those_of_go_modules(self):
+        self.require("go")
+        self.system("./shop")
+        self.edit("system.toml", "[servers]", '[servers]\nready = "true"')
+        self.put("src/go.mod", "module shop\ngo 1.18\nrequire example.com/driver v1.0.0\n")
+        self.put("src/vendor/modules.txt", "# example.com/driver v1.0.0\n## explicit\nexample.com/driver\n")
+        query = "func Query(depth int) { if depth > 0 { Query(depth - 1) }; time.Sleep(time.Hour) }"
+        self.put("src/vendor/example.com/driver/driver.go", f'package driver\nimport "time"\n{query}\n')
+        self.put(
+            "src/main.go", 'package main\nimport "example.com/driver"\nfunc main() { driver.Query(20) }\n'
+        )
+        subprocess.run(["go", "build", "-o", "../shop"], cwd=self.folder / "src", check=True)
+        self.assertIn("main.go:3 in main.main", self.stop(1))
 
     def test_a_dump_that_fails_leaves_the_others_and_has_its_cause(self):
         self.system("python3 server.py & python3 greedy.py")

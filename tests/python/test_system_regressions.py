@@ -45,6 +45,40 @@ time-limit = 4
 only-faults = "none"
 hash = "0000000000000000"
 """
+HOLD = """version = 1
+system = "system.toml"
+symptom = "any"
+attempts = 8
+[hold]
+place = "seats.c:9 in release"
+lines = ["if (enters)", "seats = 0;", "}"]
+[run]
+seed = 1
+time-limit = 4
+hash = "0000000000000000"
+"""
+SEATS = """#include <pthread.h>
+#include <unistd.h>
+int seats, calls = CALLS, enters = ENTERS;
+int expired(void) {
+    return calls;
+}
+void release(void) {
+    if (enters)
+        seats = 0;
+}
+void *reap(void *unused) {
+    for (int round = 0; round < 100; round++, usleep(5000))
+        if (expired()) release();
+    return unused;
+}
+int main(void) {
+    pthread_t other;
+    pthread_create(&other, 0, reap, 0);
+    reap(0);
+    return pthread_join(other, 0);
+}
+"""
 
 
 class Saving(InFolder):
@@ -111,6 +145,16 @@ class Edits(Saving):
         self.assertIn("each trigger has fired", self.message(status=0))
         self.edit("system.toml", "[test]", "longest-hold = 0\n[test]")
         self.assertIn("never fired in 3 runs: the hold at counter.c", self.message("--attempts=2", status=2))
+
+    @unittest.skipUnless(platform.machine() == "x86_64", "threads are held only on x86-64")
+    def test_a_hold_near_a_line_that_never_runs_does_not_count(self):
+        self.require("cc")
+        self.put("system.toml", '[test]\nbuild = "cc -g -pthread seats.c"\nonce = "./a.out"')
+        self.file = self.folder / "ovid-regressions/by-hand.toml"
+        self.put(self.file, HOLD)
+        for calls, enters, status in [(0, 1, 2), (1, 0, 2), (1, 1, 0)]:
+            self.put("seats.c", SEATS.replace("CALLS", str(calls)).replace("ENTERS", str(enters)))
+            self.assertIn("never fired" if status else "each trigger has fired", self.message(status=status))
 
     def test_a_suite_still_runs_its_seeds_and_a_removed_test_is_not_fixed(self):
         self.put("test_it.py", "import unittest\nclass T(unittest.TestCase):\n def test_a(self): assert 0\n")

@@ -126,6 +126,13 @@ impl<E> Recording<E> {
         if self.validity != Validity::Valid && self.is_complete {
             report.remarks.extend(self.notes_on_threads());
         }
+        if self.breakpoint().is_some() && self.threads.hold_count() > 0 {
+            report.remarks.push(
+                "Like any edit, breakpoint() moves the holds of threads, so a failure that needs one may be \
+                 gone. Search again with the call in place."
+                    .to_owned(),
+            );
+        }
     }
 
     /// Tells the grader how to recognise a replay of this run, and what may prevent one.

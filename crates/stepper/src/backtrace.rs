@@ -107,6 +107,16 @@ impl Frame {
         Self { function: function.into(), place: place.into(), is_own, details: Vec::new() }
     }
 
+    /// Whether it belongs to a dependency, as far as its path or its Java package tells.
+    pub fn is_in_package(&self) -> bool {
+        // An installer writes a script such as `bin/gunicorn` for each command of a package.
+        let is_launcher = self.function == "<module>"
+            && self.place.rsplit_once("/bin/").is_some_and(|(_, name)| !name.contains(['.', '/']));
+        is_launcher
+            || PACKAGE_FOLDERS.iter().any(|it| self.place.contains(it))
+            || JAVA_FRAMEWORKS.iter().any(|it| self.function.starts_with(it))
+    }
+
     /// Whether a path of Python code is in the standard library.
     pub fn is_standard_python(path: &str) -> bool {
         path.starts_with("<frozen")
@@ -114,3 +124,17 @@ impl Frame {
                 && !path.contains("-packages/")
     }
 }
+
+/// The path of a Go module has its version, even if the build has trimmed the rest.
+#[rustfmt::skip]
+const PACKAGE_FOLDERS: [&str; 10] = [
+    "/site-packages/", "/dist-packages/", "/node_modules/", "/pkg/mod/", "@v0.", "@v1.", "@v2.", "/vendor/",
+    "/registry/src/", "/third_party/",
+];
+/// A JVM's dump does not name the jar of a class.
+#[rustfmt::skip]
+const JAVA_FRAMEWORKS: [&str; 18] = [
+    "org.apache.", "org.springframework.", "org.eclipse.", "org.hibernate.", "org.junit.", "org.postgresql.",
+    "com.google.", "com.fasterxml.", "com.mysql.", "com.zaxxer.", "io.netty.", "io.grpc.", "io.vertx.",
+    "jakarta.", "kotlin.", "kotlinx.", "scala.", "clojure.",
+];

@@ -89,14 +89,16 @@ class Debugging:
             Visit(DebugFlags(attach=flags.attach, debugger=flags.debugger)),
         )
         assert settings.runs is not None
-        if flags.debugger in ("gdb", debug_flags.PDB):
+        is_pdb = flags.debugger == debug_flags.PDB
+        if flags.debugger == "gdb" or (is_pdb and graded.verdict != WRONG):
             return case
         attempt = self._visit(case, loaded)
         if not attempt.did_run:
             raise UsageError(next(each.text for each in attempt.findings if each.prevents_verdict))
-        if attempt.agent is None:
+        if _fails_alike(attempt, graded) if is_pdb else attempt.agent is None:
             return case
-        self.say(f"the agent of {attempt.agent} runs inside server {flags.attach}, which changes the run")
+        agent = attempt.agent or debug_flags.PDB
+        self.say(f"the agent of {agent} runs inside server {flags.attach}, which changes the run")
         if graded.verdict == WRONG and _fails_alike(attempt, graded):
             self.say("the test still fails with the agent loaded")
         elif graded.verdict == WRONG:

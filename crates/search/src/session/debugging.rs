@@ -9,6 +9,7 @@ use indicatif::ProgressBar;
 use ovid_agent::text::print_result;
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
+use ovid_engine::Debugger;
 
 use super::{Mode, Recorded, Session};
 use crate::case::{Case, Selection};
@@ -87,13 +88,15 @@ impl<S: Subject> Session<'_, S> {
 
     /// If there is a terminal, repeats a [`Recording::case_with_breakpoint`] with a prompt. Call this after
     /// the verdict is published, which nothing here changes.
-    pub fn visit_breakpoints(&self, case: Option<Case>, is_for_grader: bool) {
+    pub fn visit_breakpoints(&self, run: Option<(Case, u64)>, is_for_grader: bool) {
         let site = Site { is_for_grader, ..Site::default() };
-        let Some(case) = case.filter(|_| site.has_terminal() && !self.is_stopped()) else { return };
+        let Some((case, hash)) = run.filter(|_| site.has_terminal() && !self.is_stopped()) else { return };
         site.say(&format!("Seed {} calls breakpoint(), so it runs again with a prompt.", case.seed));
         let visit = Arc::new(Visit::with_prompt(site));
-        if let Err(error) = self.run_visited(&case, &visit) {
-            visit.site.say(&format!("The run with the prompt has ended early: {error:#}"));
+        match self.run_visited(&case, &visit) {
+            Ok(run) if run.is_complete => visit.site.say(&comparison(run.hash, hash)),
+            Ok(_) => {}
+            Err(error) => visit.site.say(&format!("The run with the prompt has ended early: {error:#}")),
         }
     }
 
@@ -113,13 +116,22 @@ impl<S: Subject> Session<'_, S> {
         if let Some(why) = &loaded.debugging.failure {
             anyhow::bail!("--attach: {why}");
         }
-        let Some(agent) = loaded.debugging.agent else { return Ok(loaded) };
-        visit.site.say(&format!(
-            "The agent of {agent} runs inside the program, which changes the run and its times."
-        ));
+        if let Some(agent) = loaded.debugging.agent {
+            visit.site.say(&format!(
+                "The agent of {agent} runs inside the program, which changes the run and its times."
+            ));
+        } else if !matches!(visit.agent, Some((_, Some(Debugger::Pdb)))) {
+            return Ok(loaded);
+        }
         *lock(&self.agent) = None;
         let plain = self.run_once(case)?;
         *lock(&self.agent) = visit.agent;
+        if loaded.debugging.agent.is_none() {
+            if loaded.hash == plain.hash {
+                return Ok(loaded);
+            }
+            visit.site.say("pdb runs inside the program, and loading it has changed this run and its times.");
+        }
         if plain.validity != Validity::Invalid {
             return Ok(loaded);
         } else if loaded.fails_like(&plain) {
@@ -158,9 +170,9 @@ impl<S: Subject> Session<'_, S> {
 }
 
 impl<E> Recording<E> {
-    /// Its case, if it has passed a `breakpoint()`.
-    pub fn case_with_breakpoint(&self) -> Option<Case> {
-        self.breakpoint().map(|_| self.case.clone())
+    /// Its case and its hash, if it has passed a `breakpoint()`.
+    pub fn case_with_breakpoint(&self) -> Option<(Case, u64)> {
+        self.breakpoint().map(|_| (self.case.clone(), self.hash))
     }
 
     /// For a failure, what to add to the command that repeats it.

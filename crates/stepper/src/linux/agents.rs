@@ -5,7 +5,8 @@
 //! while pdb prompts, and for as long as another agent is loaded. [`arguments`] loads an agent into a new
 //! process, and [`python`] answers the module that adapts pdb and debugpy.
 //!
-//! **Invariant.** Without a [`Terminal`] or a [`Client`] from the caller, a program can only cause a notice.
+//! **Invariant.** Without a [`Terminal`] or a [`Client`] from the caller, a program can only cause a notice,
+//! and make readings of its clock free. Its calls take time as usual.
 
 mod arguments;
 mod python;
@@ -30,8 +31,8 @@ pub(super) struct Agents {
     wanted: Vec<Agent>,
     owner: Option<Owner>,
     loads: u64,
-    /// By thread id.
-    imports: SortedMap<i32, Import>,
+    /// By slot.
+    imports: SortedMap<usize, Import>,
     /// By slot. A thread without an entry works for the program.
     roles: SortedMap<usize, Role>,
     steady: Option<Steady>,
@@ -117,6 +118,7 @@ impl Agents {
 
     pub(super) fn remove_thread(&mut self, slot: usize) {
         self.roles.remove(&slot);
+        self.imports.remove(&slot);
     }
 
     /// Call this when the running thread has named itself. Returns whether that makes it a helper.

@@ -68,8 +68,12 @@ impl Stepper {
         match call.number() {
             libc::SYS_open => second & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_openat => third & libc::O_ACCMODE == libc::O_RDONLY,
-            libc::SYS_read | libc::SYS_pread64 | libc::SYS_close => {
+            libc::SYS_read | libc::SYS_pread64 => self.descriptors.is_untracked_file(call.process, first),
+            // Python lists folders to find a module, such as pdb, unless it still has their listings.
+            libc::SYS_close => {
                 self.descriptors.is_untracked_file(call.process, first)
+                    || self.process().language == super::language::Language::Python
+                        && self.descriptors.is_folder(call.process, first)
             }
             libc::SYS_write | libc::SYS_writev
                 if matches!(first, 1 | 2) && self.descriptors.channel(call.process, first).is_none() =>

@@ -87,6 +87,10 @@ impl Descriptors {
         })
     }
 
+    pub(super) fn is_folder(&self, process: Tracee, number: RawFd) -> bool {
+        !self.emulated.contains_key(&(process, number)) && process.proc_path(&format!("fd/{number}")).is_dir()
+    }
+
     pub(super) fn add_fetched(&mut self, process: Tracee, number: RawFd, file: Descriptor) {
         let previous = self.fetched.insert((process, number), file);
         assert!(previous.is_none(), "a descriptor is fetched only once");

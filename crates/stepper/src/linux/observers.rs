@@ -121,7 +121,8 @@ impl Observers {
 
     /// Whether the running thread makes a call only for a debugger, so that it must not change the schedule.
     pub(super) fn own_call(&self, threads: ThreadTable<'_>, call: &Call) -> bool {
-        agents::is_request(call) || call.number() == libc::SYS_close && self.agents.is_importing_pdb(threads)
+        let is_on_file = matches!(call.number(), libc::SYS_openat | libc::SYS_close);
+        agents::is_request(call) || is_on_file && self.agents.is_importing_pdb(threads)
     }
 
     /// Whether a thread works for a debugger, so that its output is no part of the run.

@@ -42,6 +42,8 @@ pub(crate) struct Clock {
     /// thread's clocks are ahead.
     pub(crate) is_steady: Flag,
     pub(crate) lead_ns: Cell<u64>,
+    /// Whether readings within the budget leave no trace, because pdb is setting itself up.
+    pub(crate) are_readings_free: Flag,
 }
 
 impl Clock {
@@ -94,7 +96,7 @@ impl Clock {
             return Ok(self.cpu_time());
         }
         let mut now_ns = self.now();
-        if self.is_steady.get() {
+        if self.ignores_readings() {
             let last_ns = if is_calendar(clock) { &self.calendar_ns } else { &self.monotonic_ns };
             now_ns = now_ns.max(last_ns.get().min(FOREVER_NS));
         } else if is_calendar(clock) {
@@ -118,7 +120,7 @@ impl Clock {
         self.origin(clock).ok()?;
         self.budget.set(self.budget.get().wrapping_sub(1));
         let readings = READS_MAX.checked_sub(self.budget.get())?;
-        if !is_calendar(clock) && !self.is_steady.get() {
+        if !is_calendar(clock) && !self.ignores_readings() {
             let next_ns = self.between_readings() + 1;
             if may_be_printing && readings <= FREE_READS && next_ns < self.now() + COUNTED_NS_MAX {
                 self.monotonic_ns.set(next_ns);
@@ -127,6 +129,10 @@ impl Clock {
             self.spend(TICK_NS);
         }
         self.read(clock).ok()
+    }
+
+    fn ignores_readings(&self) -> bool {
+        self.is_steady.get() || self.are_readings_free.get()
     }
 }
 

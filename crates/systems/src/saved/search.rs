@@ -170,8 +170,9 @@ fn judge(session: &Session<'_>, failure: &Failure, run: &Recording) -> Verdict {
         None if run.validity != Validity::Valid || evidence.gap.is_some() => Verdict::Void,
         None if !failure.test.as_ref().is_none_or(has_passed) => Verdict::Void,
         None => {
-            let focus = failure.hold.as_ref().map(super::source::SavedHold::surroundings);
-            let has_held = focus.is_some_and(|focus| run.threads.holds().any(|it| focus.covers(&it.place)));
+            let saved = failure.hold.as_ref();
+            let has_held =
+                saved.is_some_and(|saved| run.threads.holds().any(|it| saved.is_reached_by(&it.place)));
             Verdict::Passed { fired: evidence.trail.fired.clone(), has_held }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fs;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use ovid_engine::{Focus, SourceLine};
@@ -18,6 +19,23 @@ pub(super) struct SavedHold {
     pub(super) lines: Vec<String>,
     /// Where the line is today.
     pub(super) focus: Focus,
+    /// The number of that line.
+    line: u64,
+    state: State,
+}
+
+/// What edits have done to the line of a hold.
+#[derive(Clone)]
+enum State {
+    /// The project has never had its file.
+    Unknown,
+    Intact,
+    Edited {
+        /// The empty lines around the most similar one. They stand for the bounds of its function.
+        paragraph: Range<u64>,
+        is_certain: bool,
+    },
+    Gone,
 }
 
 impl SavedHold {
@@ -29,32 +47,81 @@ impl SavedHold {
         sources.sort_by_key(|lines| !lines.iter().any(|line| line.contains(name)));
         let found = sources.iter().flat_map(|it| excerpts(it)).find(|&(line, _)| line == position.line);
         let lines = found.map(|(_, lines)| lines.to_vec()).unwrap_or_default();
-        Self { place: place.to_owned(), lines, focus: Focus::new(position) }
+        Self::among(&sources, place, lines)
+    }
+
+    pub(super) fn relocated(system: &System, place: &str, lines: Vec<String>) -> Self {
+        Self::among(&sources(system, SourceLine::of(place).file), place, lines)
+    }
+
+    /// Whether a hold at `place` shows that the saved code has run.
+    pub(super) fn is_reached_by(&self, place: &str) -> bool {
+        let (saved, held) = (SourceLine::of(&self.place), SourceLine::of(place));
+        let is_in_file = held.file == saved.file;
+        let is_in_function = !saved.function.is_empty() && held.function == saved.function;
+        // Places in Rust and C++ name no function, and those without debug information name no file.
+        match &self.state {
+            _ if held.file.is_empty() || saved.file.is_empty() => is_in_function,
+            State::Intact => is_in_file && held.line == self.line,
+            State::Edited { paragraph, .. } if saved.function.is_empty() => {
+                is_in_file && paragraph.contains(&held.line) && held.line.abs_diff(self.line) <= NEAR_LINES
+            }
+            State::Edited { is_certain, .. } => {
+                is_in_function || *is_certain && is_in_file && held.line == self.line
+            }
+            State::Unknown if saved.function.is_empty() => {
+                is_in_file && held.line.abs_diff(self.line) <= NEAR_LINES
+            }
+            State::Unknown => is_in_file && is_in_function,
+            // The function may have moved to another file.
+            State::Gone => is_in_function,
+        }
+    }
+
+    /// The places at which attempts hold threads.
+    pub(super) fn surroundings(&self) -> Focus {
+        let mut focus = self.focus;
+        focus.has_function = true;
+        focus.radius = if self.lines.is_empty() { 20 } else { NEAR_LINES };
+        focus
     }
 
     /// Takes the most similar lines, and of several, the nearest.
-    pub(super) fn relocated(system: &System, place: &str, lines: Vec<String>) -> Self {
+    fn among(sources: &[Vec<String>], place: &str, lines: Vec<String>) -> Self {
         let mut position = SourceLine::of(place);
         let similarity = |excerpt: &[String]| -> f64 {
             let pairs = lines.iter().zip(excerpt).zip(WEIGHTS);
             pairs.map(|((old, new), weight)| weight * strsim::sorensen_dice(old, new)).sum()
         };
-        let sources = sources(system, position.file);
-        let scored = sources.iter().flat_map(|it| excerpts(it)).map(|(line, it)| (similarity(it), line));
+        let scored = sources
+            .iter()
+            .flat_map(|source| excerpts(source).map(move |(line, it)| (similarity(it), line, source)));
         let distance = |line: u64| line.abs_diff(position.line);
         let best = scored
-            .filter(|&(score, _)| score >= SIMILARITY_MIN)
+            .filter(|&(score, ..)| score >= SIMILARITY_MIN)
             .max_by(|one, other| one.0.total_cmp(&other.0).then(distance(other.1).cmp(&distance(one.1))));
-        position.line = best.map_or(position.line, |(_, line)| line);
-        Self { place: place.to_owned(), lines, focus: Focus::new(position) }
+        let state = match best {
+            None if lines.is_empty() => State::Unknown,
+            None => State::Gone,
+            Some((score, line, source)) => {
+                position.line = line;
+                State::of(source, line, lines.get(1), score >= SIMILARITY_CERTAIN)
+            }
+        };
+        Self { place: place.to_owned(), lines, focus: Focus::new(position), line: position.line, state }
     }
+}
 
-    /// The places at which a hold counts as this one.
-    pub(super) fn surroundings(&self) -> Focus {
-        let mut focus = self.focus;
-        focus.has_function = true;
-        focus.radius = if self.lines.is_empty() { 20 } else { 4 };
-        focus
+impl State {
+    /// Equal text alone proves nothing, because lines such as `mu.Lock()` occur in many functions.
+    fn of(source: &[String], line: u64, saved: Option<&String>, is_certain: bool) -> Self {
+        let is_equal = (0..).zip(source).any(|(number, text)| number == line && Some(text) == saved);
+        if is_equal && is_certain {
+            return Self::Intact;
+        }
+        let empty = || (0..).zip(source).filter(|(_, text)| text.is_empty()).map(|(number, _)| number);
+        let start = empty().take_while(|&it| it < line).last().unwrap_or(0);
+        Self::Edited { paragraph: start..empty().find(|&it| it > line).unwrap_or(line), is_certain }
     }
 }
 
@@ -88,5 +155,48 @@ fn sources(system: &System, name: &str) -> Vec<Vec<String>> {
 
 const WEIGHTS: [f64; 3] = [0.2, 0.6, 0.2];
 const SIMILARITY_MIN: f64 = 0.5;
+/// Lines that are so similar are the saved ones even in a function of another name.
+const SIMILARITY_CERTAIN: f64 = 0.75;
+const NEAR_LINES: u64 = 4;
 const FOLDERS_MAX: usize = 5000;
 const LINE_CHARS_MAX: usize = 120;
+
+#[cfg(test)]
+mod tests {
+    use super::SavedHold;
+
+    const GO: &str = "func expired() []int {\nmu.Lock()\ndefer mu.Unlock()\n}\n\n\
+                      func release(i int) {\nmu.Lock()\nseats[i] = Seat{}\nmu.Unlock()\n}";
+    const SAVED: [&str; 3] = ["func release(i int) {", "mu.Lock()", "seats[i] = Seat{}"];
+
+    /// The lines of `source` at which a hold counts, if the two functions have these names in their places.
+    fn counted(source: &str, saved: &str, [first, second]: [&str; 2]) -> Vec<u64> {
+        let lines = [""].into_iter().chain(source.lines()).chain([""]).map(str::to_owned).collect();
+        let hold = SavedHold::among(&[lines], &format!("a.go:7{saved}"), SAVED.map(str::to_owned).into());
+        let place = |line| format!("a.go:{line}{}", if line < 6 { first } else { second });
+        (1..).zip(source.lines()).map(|it| it.0).filter(|&it| hold.is_reached_by(&place(it))).collect()
+    }
+
+    #[test]
+    fn an_intact_line_must_run_itself_whatever_its_function_is_called() {
+        assert_eq!(counted(GO, " in release", [" in expired", " in release"]), [7]);
+        assert_eq!(
+            counted(&GO.replace("release", "relax"), " in release", [" in expired", " in relax"]),
+            [7]
+        );
+        assert_eq!(counted(GO, "", ["", ""]), [7]);
+    }
+
+    #[test]
+    fn a_rewritten_line_counts_in_its_function_only() {
+        let fixed = GO.replace("mu.Lock()\nseats", "mu.RLock()\nseats");
+        assert_eq!(counted(&fixed, " in release", [" in expired", " in release"]), [6, 7, 8, 9, 10]);
+        assert_eq!(counted(&fixed, "", ["", ""]), [6, 7, 8, 9, 10]);
+    }
+
+    #[test]
+    fn an_equal_line_does_not_stand_for_a_deleted_function() {
+        let rest = GO.split_once("\n\n").unwrap().0;
+        assert_eq!(counted(rest, " in release", [" in expired", ""]), [0; 0]);
+    }
+}

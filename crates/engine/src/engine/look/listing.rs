@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ovid_agent::text::printable;
-use ovid_stepper::{Backtrace, Runtime};
+use ovid_stepper::{Backtrace, Frame, Runtime};
 
 use super::{Look, STACKS_FILE};
 use crate::engine::stacks::{Stacks, brief, grouped};
@@ -100,31 +100,40 @@ fn of_process(look: &Look, stacks: &Stacks, limits: (usize, usize)) -> Vec<Strin
     if shown.is_empty() {
         shown.extend(threads.iter().take(if stacks.lacks_dump { usize::MAX } else { 1 }));
     }
-    shown.sort_by_key(|it| !it.is_blocked && !ACTIVE.iter().any(|state| it.state.starts_with(state)));
+    let has_users = |thread: &Backtrace| thread.frames.iter().any(is_users);
+    let is_idle = |it: &Backtrace| !it.is_blocked && !ACTIVE.iter().any(|state| it.state.starts_with(state));
+    shown.sort_by_key(|it| (!has_users(it), is_idle(it)));
+    // The threads of packages must leave room for the user's variables.
+    let of_packages = if shown.first().is_some_and(|it| has_users(it)) { (1, 0) } else { limits };
     let mut lines = vec![heading(look, stacks)];
     let mut seen = Vec::new();
     for (heading, thread) in grouped(shown.iter().copied()) {
         lines.push(format!("  {heading}"));
-        lines.extend(of_thread(thread, limits, &mut seen));
+        lines.extend(of_thread(thread, if has_users(thread) { limits } else { of_packages }, &mut seen));
     }
     let others = threads.len() - shown.len();
     lines.extend((others > 0).then(|| format!("  and {others} with no frame of the program's own")));
     lines.iter().map(|it| cut(it, COLUMNS)).collect()
 }
 
-/// Many frames have the same variables, which are left out once they have been `seen`.
+/// The user's frames get room and variables before those of packages. Many frames have the same variables,
+/// which are left out once they have been `seen`.
 fn of_thread<'a>(
     thread: &'a Backtrace,
     (frames_max, mut details_max): (usize, usize),
     seen: &mut Vec<&'a String>,
 ) -> Vec<String> {
-    let Some(first) = thread.frames.iter().position(|it| it.is_own) else {
+    let own = thread.frames.iter().enumerate().filter(|(_, it)| it.is_own);
+    let Some((first, _)) = own.clone().next() else {
         return thread.frames.iter().take(frames_max.min(3)).map(|it| format!("    {}", brief(it))).collect();
     };
-    let callee = thread.frames[..first].last().filter(|_| frames_max > 1);
-    let mut lines = Vec::new();
-    for frame in callee.into_iter().chain(thread.frames.iter().filter(|it| it.is_own).take(frames_max)) {
-        lines.push(format!("    {}", brief(frame)));
+    let (users, of_packages): (Vec<_>, Vec<_>) = own.partition(|(_, it)| is_users(it));
+    let packages_max = if users.is_empty() { frames_max } else { PACKAGE_FRAMES_MAX };
+    let chosen = users.into_iter().chain(of_packages.into_iter().take(packages_max)).take(frames_max);
+    let callee = thread.frames[..first].iter().enumerate().next_back().filter(|_| frames_max > 1);
+    let mut by_depth = BTreeMap::new();
+    for (depth, frame) in callee.into_iter().chain(chosen) {
+        let mut lines = vec![format!("    {}", brief(frame))];
         let new: Vec<_> = frame.details.iter().filter(|it| !seen.contains(it)).collect();
         let (shown, rest) = new.split_at(new.len().min(details_max));
         lines.extend(shown.iter().map(|it| format!("        {it}")));
@@ -133,8 +142,13 @@ fn of_thread<'a>(
         );
         details_max -= shown.len();
         seen.extend(shown);
+        by_depth.insert(depth, lines);
     }
-    lines
+    by_depth.into_values().flatten().collect()
+}
+
+fn is_users(frame: &Frame) -> bool {
+    frame.is_own && !frame.is_in_package()
 }
 
 fn heading(look: &Look, Stacks { host, process, lacks_dump, failure }: &Stacks) -> String {
@@ -169,6 +183,8 @@ fn cut(line: &str, columns: usize) -> String {
 
 /// How the states of threads begin that are in the middle of their work.
 const ACTIVE: [&str; 5] = ["is running", "runs", "syncs", "[runn", "[syscall"];
+/// In a stack that has frames of the user's.
+const PACKAGE_FRAMES_MAX: usize = 2;
 const HOSTS_MAX: usize = 10;
 const LINES_MAX: usize = 100;
 const LINES_MIN: usize = 6;

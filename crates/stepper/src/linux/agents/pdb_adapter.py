@@ -5,11 +5,17 @@ It also starts debugpy on request. `python.rs` is the other side. It runs in the
 
 # It wraps private functions whose signatures differ between versions.
 # ruff: noqa: ANN401
+# Its own imports must leave no trace either.
+# ruff: noqa: E402
+
+import sys
+
+_programs_modules, _spares_bytecode = set(sys.modules), sys.dont_write_bytecode
+sys.dont_write_bytecode = True
 
 import importlib.machinery
 import io
 import os
-import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,8 +23,12 @@ if TYPE_CHECKING:
 
 _MAGIC = -0x6F766964
 _HAS_TERMINAL, _ANNOUNCE, _PRINT, _QUIT, _SKIPPED = range(5)
-_STOP, _RESUME, _STARTING, _SERVING, _FAILED, _IMPORTED = range(5, 11)
+_STOP, _RESUME, _STARTING, _SERVING, _FAILED, _IMPORTED, _IMPORTING = range(5, 12)
 _CHUNK_BYTES = 1 << 15
+# A program may catch bdb's exception, and readline must not install its signal handler twice.
+_SHARED_MODULES = {"bdb", "readline"}
+# The modules that pdb needs, beyond those that the program had.
+_dependencies = {"rlcompleter"}
 
 
 def _request(kind: int, data: "bytes | None" = None) -> bool:
@@ -43,6 +53,35 @@ def _outside_time(function: "Any") -> "Any":
         finally:
             if is_outermost:
                 _request(_RESUME)
+
+    return call
+
+
+def _forget_imports(before: "set[str]") -> None:
+    """An import takes virtual time, so the program must still have to import the modules that pdb has loaded.
+
+    They stay if something else may use them: another thread, or a module that a person has imported.
+    """
+    added = set(sys.modules) - before - _SHARED_MODULES
+    if added <= _dependencies and not sys.modules["_thread"]._count():
+        for name in added:
+            del sys.modules[name]
+
+
+def _without_trace(function: "Any") -> "Any":
+    """Keeps a function's imports and locks from changing the run. This needs no terminal."""
+
+    def call(*arguments: "Any", **keywords: "Any") -> "Any":
+        is_outermost = _request(_IMPORTING)
+        before, spares_bytecode = set(sys.modules), sys.dont_write_bytecode
+        sys.dont_write_bytecode = True
+        try:
+            return function(*arguments, **keywords)
+        finally:
+            sys.dont_write_bytecode = spares_bytecode
+            _forget_imports(before)
+            if is_outermost:
+                _request(_IMPORTED)
 
     return call
 
@@ -108,6 +147,7 @@ def _adapt_pdb(pdb: "Any") -> None:
             set_trace(self, frame, **keywords)
 
     @_outside_time
+    @_without_trace
     def prompt(self: "Any", frame: "Any", traceback: "Any") -> None:
         def leave(_: str) -> "Any":
             _request(_QUIT)
@@ -139,6 +179,7 @@ def _adapt_pdb(pdb: "Any") -> None:
         print(*text, file=stream, **keywords)
 
     pdb.set_trace, pdb.interaction, pdb.message = begin, interact, message
+    pdb.__init__ = _without_trace(pdb.__init__)
 
 
 def _start_pdb() -> None:
@@ -220,12 +261,18 @@ def _start_agent() -> None:
                 _start_debugpy(int(name.rpartition("_")[2]))
 
 
-_code: "Any" = importlib.machinery.SourceFileLoader("pdb", __file__).get_code("pdb")
-if __name__ == "__main__":
+try:
+    _code: "Any" = importlib.machinery.SourceFileLoader("pdb", __file__).get_code("pdb")
+    if __name__ != "__main__":
+        exec(_code)
+        _dependencies.update(set(sys.modules) - _programs_modules)
+        if not any(it.startswith("ignore::pdb.ovid_debugpy") for it in sys.warnoptions):
+            _forget_imports(_programs_modules)
+finally:
+    sys.dont_write_bytecode = _spares_bytecode
     _request(_IMPORTED)
+if __name__ == "__main__":
     exec(_code)
 else:
-    exec(_code)
-    _request(_IMPORTED)
     _adapt_pdb(globals()["Pdb"])
     _start_agent()

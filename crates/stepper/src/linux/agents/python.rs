@@ -22,7 +22,7 @@ pub(super) enum Import {
     Source,
     /// It has the adapter, which opens the real module's bytecode next.
     Adapter,
-    /// It runs the real module, which imports others.
+    /// It runs the real module, which imports others, or it sets up a debugger.
     Module,
 }
 
@@ -53,33 +53,39 @@ impl Agents {
         {
             return Ok(None);
         }
-        let (id, imports) = (threads.running().id, &mut self.imports);
+        let (slot, imports) = (threads.current, &mut self.imports);
         let is_bytecode = ending.starts_with(b"cpython-");
-        match imports.remove(&id) {
+        match imports.remove(&slot) {
             // The adapter's bytecode must never replace the real module's.
             Some(import) if is_bytecode && !ending.ends_with(b".pyc") => {
-                imports.insert(id, import);
+                imports.insert(slot, import);
                 Err(Errno::ACCES)
             }
             None if is_bytecode && ending.ends_with(b".pyc") => {
-                imports.insert(id, Import::Source);
+                imports.insert(slot, Import::Source);
                 Err(Errno::NOENT)
             }
             Some(Import::Source) if ending == b"py" => {
-                imports.insert(id, Import::Adapter);
+                imports.insert(slot, Import::Adapter);
+                self.price_readings(threads);
                 Ok(Some(private.generate(Path::new("/proc/pdb.py"), include_str!("pdb_adapter.py"))?))
             }
             Some(Import::Adapter | Import::Module) => {
-                imports.insert(id, Import::Module);
+                imports.insert(slot, Import::Module);
                 Ok(None)
             }
             _ => Ok(None),
         }
     }
 
-    /// Closing the folders that it searches must then not change the schedule.
+    /// An attempt to cache bytecode must then not change the schedule.
     pub(in crate::linux) fn is_importing_pdb(&self, threads: ThreadTable<'_>) -> bool {
-        !self.imports.is_empty() && self.imports.contains_key(&threads.running().id)
+        self.imports.contains_key(&threads.current)
+    }
+
+    /// Python reads a clock for each lock, and pdb's imports take so many that time would pass.
+    pub(super) fn price_readings(&self, threads: ThreadTable<'_>) {
+        threads.shared.clock.are_readings_free.set(self.imports.values().any(|&it| it != Import::Source));
     }
 
     /// Handles a call for which [`is_request`] holds.
@@ -103,7 +109,7 @@ impl Agents {
             libc::SYS_write => call.tracee.read(address, length)?,
             _ => vec![address as u8],
         };
-        let (thread, process) = (threads.running().id, threads.running().process);
+        let process = threads.running().process;
         let owner = self.owner.as_mut();
         let debugpy = owner.filter(|it| it.process == process && it.loaded.agent == Agent::Debugpy);
         match (request.split_first().ok_or(Errno::INVAL)?, debugpy) {
@@ -115,7 +121,10 @@ impl Agents {
                 return Ok(Answer::Granted(Some(Notice::of_breakpoint(&plain(place)))));
             }
             ((&STOP, _), debugpy) if terminal.is_ok() || debugpy.is_some() => self.stop_thread(threads)?,
-            ((&IMPORTED, _), _) => drop(self.imports.remove(&thread)),
+            ((&IMPORTING, _), _) if !self.imports.contains_key(&threads.current) => {
+                self.imports.insert(threads.current, Import::Module);
+            }
+            ((&IMPORTED, _), _) => drop(self.imports.remove(&threads.current)),
             ((&RESUME, _), _) => self.resume_thread(threads),
             ((&STARTING, _), Some(owner)) => owner.stage = Stage::Starting,
             ((&SERVING, _), Some(owner)) if owner.stage == Stage::Starting => {
@@ -172,3 +181,4 @@ const STARTING: u8 = 7;
 const SERVING: u8 = 8;
 const FAILED: u8 = 9;
 const IMPORTED: u8 = 10;
+const IMPORTING: u8 = 11;

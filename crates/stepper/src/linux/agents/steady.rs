@@ -79,6 +79,7 @@ impl Agents {
         let clock = &threads.shared.clock;
         clock.is_steady.set(self.is_steady());
         clock.lead_ns.set(0);
+        self.price_readings(threads);
         let Some(steady) = &mut self.steady else { return };
         let role = self.roles.get(&threads.current).copied().unwrap_or_default();
         if role == Role::Helper {

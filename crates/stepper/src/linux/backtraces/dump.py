@@ -79,12 +79,19 @@ class Dump:
             self.add_frames(reversed(stack))
 
     def add_frames(self, frames: "Iterable[FrameType]") -> None:
-        for frame in itertools.islice(frames, FRAMES_MAX):
+        # However deep the libraries' calls are, the user's frames have room of their own.
+        counts = {False: 0, True: 0}
+        for frame in frames:
             code = frame.f_code
+            is_in_package = "-packages/" in code.co_filename
+            is_library = is_in_package or code.co_filename.startswith(STANDARD)
+            counts[is_library] += 1
+            if counts[is_library] > FRAMES_MAX:
+                continue
             self.add(
                 "frame", f"{code.co_filename}:{frame.f_lineno}", getattr(code, "co_qualname", code.co_name)
             )
-            if IS_BRIEF or (code.co_filename.startswith(STANDARD) and "-packages/" not in code.co_filename):
+            if IS_BRIEF or (is_library and (not is_in_package or self.values > VALUES_MAX // 2)):
                 continue
             variables = dict(frame.f_locals)
             for name in code.co_names:

@@ -341,9 +341,8 @@ class PdbAndTheRun(InFolder):
         for command in ("break 8", "c", "where", "next", "clear 1"):
             run.pdb(command)
         run.type("c")
-        text = run.finish()
-        # The start of Python has a few more readings of the clock, which rarely add up to a tick.
-        self.assertEqual(hash_of(text) != usual, CHANGED in text, text)
+        self.assertIn(f"{SAME_RUN}, {usual}", run.finish())
+        self.assertNotIn(CHANGED, run.text)
         for statement in ("breakpoint()", "import pdb; pdb.set_trace()"):
             self.write(statement)
             run = Terminal(self, [OVID, "test", "--seed=1"], cwd=self.folder)

@@ -179,10 +179,20 @@ def _adapt_pdb(pdb: "Any") -> None:
         print(*text, file=stream, **keywords)
 
     pdb.set_trace, pdb.interaction, pdb.message = begin, interact, message
-    pdb.__init__ = _without_trace(pdb.__init__)
+    pdb.__init__, pdb.reset = _without_trace(pdb.__init__), _without_trace(pdb.reset)
 
 
 def _start_pdb() -> None:
+    def finish_import(frame: "Any", event: str, argument: "Any") -> "Any":
+        """Python has imported `warnings` only for pdb. That is over when it turns to another module."""
+        if frame.f_code.co_name != "_find_and_load" and frame.f_globals.get("__name__") != "__main__":
+            return None
+        if not sys.warnoptions:
+            sys.modules.pop("warnings", None)
+        _request(_IMPORTED)
+        sys.settrace(watch)
+        return watch(frame, event, argument)
+
     def watch(frame: "Any", _event: str, _argument: "Any") -> "Any":
         if frame.f_globals.get("__name__") != "__main__":
             return None
@@ -192,7 +202,8 @@ def _start_pdb() -> None:
             debugger.set_trace(frame)
         return frame.f_trace
 
-    sys.settrace(watch)
+    _request(_IMPORTING)
+    sys.settrace(finish_import)
 
 
 def _import_debugpy() -> "Any":

@@ -31,7 +31,7 @@ enum State {
     Unknown,
     Intact,
     Edited {
-        /// The empty lines around the most similar one. They stand for the bounds of its function.
+        /// The most similar line and its neighbours up to the empty ones, which stand for its function.
         paragraph: Range<u64>,
         is_certain: bool,
     },
@@ -120,7 +120,7 @@ impl State {
             return Self::Intact;
         }
         let empty = || (0..).zip(source).filter(|(_, text)| text.is_empty()).map(|(number, _)| number);
-        let start = empty().take_while(|&it| it < line).last().unwrap_or(0);
+        let start = empty().take_while(|&it| it < line).last().map_or(0, |it| it + 1);
         Self::Edited { paragraph: start..empty().find(|&it| it > line).unwrap_or(line), is_certain }
     }
 }

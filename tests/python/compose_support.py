@@ -59,11 +59,13 @@ int main(int count, char **words) {
     struct sockaddr_un path = {AF_UNIX};
     struct sockaddr_in port = {AF_INET, htons(80)};
     if (count == 2) {
-        fscanf(fopen("/status", "r"), "%s", text);
         setsockopt(own, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
         if (bind(own, (void *)&port, sizeof port) || listen(own, 9)) return 1;
-        for (int peer; (peer = accept(own, NULL, NULL)) >= 0; close(peer))
+        for (int peer; (peer = accept(own, NULL, NULL)) >= 0; close(peer)) {
+            FILE *status = fopen("/status", "r");
+            fscanf(status, "%s", text), fclose(status);
             if (read(peer, text + 9, 900) > 0) dprintf(peer, "HTTP/1.0 %s Status\r\n\r\n", text);
+        }
     } else if (*words[1] == 'w') {
         inotify_add_watch(own = inotify_init(), words[2], IN_CREATE);
         return read(own, text, sizeof text) < 0 || puts(text + sizeof(struct inotify_event)) < 0;

@@ -24,7 +24,7 @@ def children(pid):
 
 def read(path):
     try:
-        return path.read_text()
+        return path.read_text(errors="replace")
     except OSError:
         return ""
 
@@ -72,15 +72,17 @@ class Checks(AgentCase):
     def test_a_check_that_cannot_be_killed_has_one_process(self):
         stuck = f"setpriv --reuid 65534 sh -c '{self.waiter()}'"
         scripts = {"own": f"exec {stuck}", "child": f"{stuck}; true"}
-        checks = {
-            n: check("sh", "-c", f"echo >>{self.folder}/{n}; {it}", timeout="1s") for n, it in scripts.items()
-        }
+        checks = {n: check("sh", "-c", it, timeout="1s") for n, it in scripts.items()}
         self.start(checks, "setpriv", "--bounding-set", "-kill")
         for name in scripts:
-            self.awaits(name, "Output", "cannot be killed")
-        runs = [read(self.folder / name) for name in scripts]
-        self.check_that_a_failure_is_noticed()
-        self.assertEqual([read(self.folder / name) for name in scripts], runs)
+            self.awaits(name, "Output", "timed out")
+        for _ in range(3):
+            self.check_that_a_failure_is_noticed()
+        mark = f"sh\0-c\0{self.waiter()}"
+        stats = [
+            read(it / "stat") for it in Path("/proc").glob("[0-9]*") if read(it / "cmdline").startswith(mark)
+        ]
+        self.assertEqual(len({stat.split()[4] for stat in stats if stat}), 2, "each has one process group")
 
     @needs_root
     def test_process_1_reaps_orphans(self):

@@ -46,7 +46,6 @@ use ovid_engine::{Attachment, Engine, Files, Journal, Record, links};
 use ovid_shell::Command;
 use serde_json::{Value, json};
 
-pub use self::boot::POLL_INTERVAL;
 pub use self::commands::Finished;
 use self::controls::{Cause, Orders};
 use self::docker::daemon::Daemon;
@@ -456,6 +455,8 @@ fn networks(blueprint: &Blueprint, host: u32) -> Option<Vec<Attachment>> {
 }
 
 pub const CAPTURE: &str = "run.capture";
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 pub const FOREVER: Time = Time::from_nanos(u64::MAX);
 const OBSTRUCTION: &str = "The test has left a server stopped, paused or cut off, which may be the cause. \
     Beside a workload, undo each action of `ovid-control`.";

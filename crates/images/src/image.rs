@@ -11,6 +11,7 @@ mod catalog;
 mod contents;
 mod layer;
 mod layers;
+mod node;
 mod pruning;
 mod stream;
 mod unpacking;
@@ -193,7 +194,7 @@ impl Image {
     /// The folder at a path, if the image has one.
     pub(crate) fn part(&self, path: &Path) -> Option<ovid_engine::Image> {
         let path = self.tree.resolve(path).ok()?;
-        self.tree.get(&path).filter(|node| node.kind == layers::Kind::Folder)?;
+        self.tree.get(&path).filter(|node| node.kind == node::Kind::Folder)?;
         self.root.part(&path).ok()
     }
 

@@ -4,6 +4,7 @@
 //! can hide the effects of another. A shorter time limit gives a prefix of the same plan, with the same
 //! numbers, which shrinking relies on.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -87,6 +88,21 @@ pub(crate) fn at_crash_point(kind: Kind, victims: Vec<u32>, system: &System, rng
     Fault { number: CHOSEN_CRASH, duration_us: 0, victims, text, ..drawn }
 }
 
+/// Two services that exchange their addresses if they start in this order. A third depends on one of them,
+/// and may keep its former address.
+fn exchanging_pair(system: &System, targets: &[u32], rng: &mut Rng) -> Option<Vec<u32>> {
+    let services: Vec<_> =
+        system.servers.iter().filter_map(|it| Some((it.id, it.service.as_ref()?))).collect();
+    let needs =
+        services.iter().flat_map(|(id, it)| it.dependencies.iter().map(move |need| (*id, &need.service)));
+    let (user, name) = *rng.pick(&needs.collect::<Vec<_>>())?;
+    let candidates = services.iter().filter(|(id, _)| *id != user && targets.contains(id));
+    let (needed, others): (Vec<_>, Vec<_>) = candidates.partition(|(_, it)| it.name == *name);
+    let mut pair: [&(_, _); 2] = [*rng.pick(&needed)?, *rng.pick(&others)?];
+    pair.sort_by_key(|(_, service)| Reverse(service.networks.first().map(|it| it.address)));
+    (system.victims_max > 1).then(|| pair.map(|it| it.0).to_vec())
+}
+
 fn draw(kind: Kind, is_long: bool, system: &System, [targets, drivers]: [&[u32]; 2], rng: &mut Rng) -> Fault {
     let mut victims = targets.to_vec();
     rng.shuffle(&mut victims);
@@ -97,6 +113,9 @@ fn draw(kind: Kind, is_long: bool, system: &System, [targets, drivers]: [&[u32];
         1 => ((targets.len() - 1) / 2).clamp(1, system.victims_max),
         _ => system.victims_max,
     });
+    if system.only_probes() && kind.restarts() && !kind.destroys_data() && rng.below(3) > 0 {
+        victims = exchanging_pair(system, targets, rng).unwrap_or(victims);
+    }
     let (usual_us, longest_us) = (2 * micros(system.fault_interval), micros(system.longest_fault));
     let duration_us = match rng.below(12) {
         _ if is_long => log_uniform(usual_us.min(longest_us), longest_us, rng),

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::commands::Finished;
 use super::services::Health;
 use super::tasks::Context;
-use super::{Cluster, FOREVER, News, PORT_WAIT};
+use super::{Cluster, FOREVER, News, POLL_INTERVAL, PORT_WAIT};
 use crate::blueprint::{Kind, Server};
 use crate::damage::Inventory;
 use crate::hosts::{CLIENTS, CONTROL};
@@ -239,7 +239,6 @@ impl Cluster<'_> {
     }
 }
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FOR_WORKERS: &str = ". If it needs no port, set `ready = \"true\"`.";
 const CLIENTS_START: Duration = Duration::from_millis(50);
 const DAMAGE_WAIT: Duration = Duration::from_secs(10);

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 
-use super::boot::POLL_INTERVAL;
 use super::tasks::Context;
-use super::{Cluster, FOREVER, News};
+use super::{Cluster, FOREVER, News, POLL_INTERVAL};
 use crate::blueprint::Kind;
 use crate::fault::{Fault, micros};
 use crate::hosts::{self, OPERATORS};

@@ -9,9 +9,8 @@ use std::time::Duration;
 use ovid_engine::Miss;
 use serde_json::json;
 
-use super::boot::POLL_INTERVAL;
 use super::tasks::Context;
-use super::{Cluster, FOREVER, News};
+use super::{Cluster, FOREVER, News, POLL_INTERVAL};
 use crate::hosts::CONTROL;
 use crate::properties::{self, Kind};
 

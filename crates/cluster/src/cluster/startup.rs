@@ -12,9 +12,8 @@ use ovid_agent::time::Time;
 use ovid_engine::Miss;
 use ovid_images::compose::Condition;
 
-use super::boot::POLL_INTERVAL;
 use super::tasks::Context;
-use super::{Cluster, FOREVER, News};
+use super::{Cluster, FOREVER, News, POLL_INTERVAL};
 use crate::signs::Sign;
 
 /// How slowly a service starts.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use super::catalog::Entry;
-use super::stream;
+use super::stream::{self, unwritable};
 
 /// The folder need not exist.
 pub fn location() -> Option<PathBuf> {
@@ -59,13 +59,9 @@ pub(super) fn create(path: &Path) -> anyhow::Result<File> {
     file.with_context(|| unwritable(path))
 }
 
-pub(super) fn unwritable(path: &Path) -> String {
-    format!("cannot write {} (XDG_CACHE_HOME names another folder for the cache)", path.display())
-}
-
 /// The folder of the layers, and the files in that of an image.
 pub(super) const LAYERS: &str = "layers";
 pub(super) const TABLE: &str = "files.json";
 pub(super) const LAYER_NAMES: &str = "layers.txt";
-/// An incompatible change to the layout, to [`Tree`](super::layers::Tree) or to [`Entry`] needs a new name here.
+/// An incompatible change to the layout, to `Tree` or to [`Entry`] needs a new name here.
 const FORMAT: &str = "v1";

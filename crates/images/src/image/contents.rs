@@ -9,7 +9,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use ovid_agent::sorted::SortedMap;
 use tar::EntryType;
 
-use super::layers::inside;
+use super::node::inside;
 use super::stream::{HEADER_BYTES_MAX, Rationed};
 
 #[derive(Debug)]

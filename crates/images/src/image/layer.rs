@@ -16,9 +16,8 @@ use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
 
-use super::cache::unwritable;
-use super::layers::{ENTRIES_MAX, Kind, Node, PATH_BYTES_MAX, inside};
-use super::stream::{self, HEADER_BYTES_MAX, Hashing, Rationed};
+use super::node::{ENTRIES_MAX, Kind, Node, PATH_BYTES_MAX, inside};
+use super::stream::{self, HEADER_BYTES_MAX, Hashing, Rationed, unwritable};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Layer {

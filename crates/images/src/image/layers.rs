@@ -12,36 +12,13 @@ use std::path::{Component, Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use data_encoding::BASE64;
 use ovid_agent::sorted::{SortedMap, SortedSet};
-use serde::{Deserialize, Serialize};
 
 use super::layer::{Item, Layer};
+use super::node::{ENTRIES_MAX, Kind, Node, PATH_BYTES_MAX};
 
 /// The files of an image by their relative paths. Each has its parent folder in the tree.
 #[derive(Debug)]
 pub(super) struct Tree(SortedMap<OsString, Node>);
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Node {
-    pub(super) kind: Kind,
-    pub(super) mode: u32,
-    pub(super) user: u32,
-    pub(super) group: u32,
-    pub(super) modified_seconds: i64,
-    /// The number of the highest layer that has it, or something in it.
-    #[serde(skip)]
-    pub(super) layer: usize,
-    /// How many further names it has in the image.
-    #[serde(skip)]
-    pub(super) other_links: u64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Kind {
-    Folder,
-    /// The number and the length of its contents.
-    File(u64, u64),
-    Link(OsString),
-}
 
 pub(super) struct Merger {
     tree: Tree,
@@ -51,20 +28,6 @@ pub(super) struct Merger {
     cleared: SortedSet<PathBuf>,
     /// What all layers have had so far.
     entries: u64,
-}
-
-/// The relative form of a path in an archive.
-pub(super) fn inside(path: &Path) -> anyhow::Result<PathBuf> {
-    ensure!(path.as_os_str().len() <= PATH_BYTES_MAX, "a path is longer than {PATH_BYTES_MAX} bytes");
-    let mut clean = PathBuf::new();
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => clean.push(name),
-            Component::ParentDir => ensure!(clean.pop(), "the path {} leaves its root", path.display()),
-            _ => {}
-        }
-    }
-    Ok(clean)
 }
 
 impl Tree {
@@ -268,6 +231,4 @@ const IMPLIED_FOLDER: Node = Node {
     layer: 0,
     other_links: 0,
 };
-pub(super) const ENTRIES_MAX: u64 = 2_000_000;
-pub(super) const PATH_BYTES_MAX: usize = 4095;
 const LINKS_MAX: u32 = 40;

@@ -10,7 +10,8 @@ use anyhow::Context as _;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::{print_note, print_result};
 
-use super::cache::{self, LAYER_NAMES, LAYERS, TABLE, unwritable};
+use super::cache::{self, LAYER_NAMES, LAYERS, TABLE};
+use super::stream::unwritable;
 
 /// An image that a run is using stays, whatever its age.
 pub fn prune(unused_for: Duration) -> anyhow::Result<()> {

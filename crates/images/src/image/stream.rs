@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::path::Path;
 
 use anyhow::bail;
 use data_encoding::HEXLOWER;
@@ -64,6 +65,10 @@ pub(super) fn decompressed<'a>(source: impl Read + 'a) -> anyhow::Result<Box<dyn
 /// SHA-256 in hexadecimal digits.
 pub(super) fn hash(bytes: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(bytes))
+}
+
+pub(super) fn unwritable(path: &Path) -> String {
+    format!("cannot write {} (XDG_CACHE_HOME names another folder for the cache)", path.display())
 }
 
 pub(super) fn too_large(bytes_max: u64) -> String {

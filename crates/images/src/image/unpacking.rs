@@ -12,11 +12,12 @@ use anyhow::Context as _;
 use ovid_agent::text::{print_note, printable};
 
 use super::archive::Archive;
-use super::cache::{self, LAYER_NAMES, LAYERS, TABLE, create, folder, unwritable};
+use super::cache::{self, LAYER_NAMES, LAYERS, TABLE, create, folder};
 use super::catalog::{self, Entry};
 use super::layer::Layer;
 use super::layers::{Merger, Tree};
 use super::stream;
+use super::stream::unwritable;
 
 /// An image in the cache.
 pub(super) struct Unpacked {

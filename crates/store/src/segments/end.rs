@@ -38,8 +38,8 @@ impl End {
         files.sync_folder().map_err(file_error("sync", "the folder"))
     }
 
-    /// Finishes the replay of a log that ends here, with `used` bytes of items. Compares it with the `recorded`
-    /// end, and with the end that was [`durable`](super::durable).
+    /// Finishes the replay of a log that ends here, with `used` bytes of items. Compares it with the
+    /// `recorded` end, and with the end that was [`durable`](super::durable).
     pub(crate) fn finish(
         self,
         replay: &mut Replay,

@@ -348,8 +348,11 @@ fn a_segment_that_is_cut_anywhere_is_reported_unless_only_spare_space_is_gone() 
 
 #[test]
 fn a_crash_during_recovery_neither_hides_a_cut_nor_makes_one_of_a_torn_write() {
-    for is_cut in [false, true] {
+    for (is_cut, was_synced) in [(false, false), (false, true), (true, false), (true, true)] {
         let (files, _) = filled(2, 30);
+        if !was_synced {
+            files.damage("durable", Vec::clear);
+        }
         files.damage(&segments(&files)[0], |bytes| {
             let at = bytes.iter().rposition(|byte| *byte == 7).expect("a record") - 5;
             if is_cut { bytes.truncate(at) } else { bytes[at..].fill(0) }
@@ -360,8 +363,22 @@ fn a_crash_during_recovery_neither_hides_a_cut_nor_makes_one_of_a_torn_write() {
             drop(open(&crashing));
             for loss in [Loss::All, Loss::Nothing, Loss::Torn] {
                 let recovered = open(&crashing.restart(loss, call)).expect("opened").recovered;
-                assert_eq!(recovered.suspect, is_cut, "{call} {loss:?}");
+                assert_eq!(recovered.suspect, is_cut || was_synced, "{call} {loss:?}");
             }
+        }
+    }
+}
+
+#[test]
+fn a_tail_of_zeros_is_noticed_wherever_it_begins() {
+    let (files, _) = filled(3, 10);
+    let last = segments(&files).pop().expect("a segment");
+    let end = files.bytes(&last).iter().rposition(|byte| *byte != 0).expect("a header") + 1;
+    for from in 0..=end {
+        let zeroed = files.copy();
+        zeroed.damage(&last, |bytes| bytes[from..].fill(0));
+        for _ in 0..2 {
+            assert_eq!(open(&zeroed).expect("opened").recovered.suspect, from < end, "{from} of {end}");
         }
     }
 }

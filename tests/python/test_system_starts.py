@@ -57,7 +57,7 @@ class Starts(WithProject):
         stuck = EAGER.replace("&& exec", "|| sleep 999; exec").replace("depends_on", check)
         for services in [late + EAGER, late + stuck]:
             self.project(services)
-            self.assertIn("It worked when it was started again later", self.ovid("--seed", 1, status=1))
+            self.assertIn("It stayed up when it was started again later", self.ovid("--seed", 1, status=1))
 
     def test_a_service_that_fails_in_any_order_gets_no_verdict(self):
         self.project(DB + EAGER.replace("agent db id", "agent db id 81"))
@@ -75,7 +75,8 @@ class Starts(WithProject):
         )
         script = """
             ovid-control kill a b; ovid-control start b; ovid-control start a
-            same "$(for it in a b; do agent $it 'cat /etc/hostname'; done; agent localhost 'cat /etc/hostname' 8080)" "a b b"
+            same "$(for it in a b; do agent $it 'cat /etc/hostname'; done)" "a b"
+            same "$(agent localhost 'cat /etc/hostname' 8080)" b
             same "$(agent c 'agent a "cat /etc/hostname"')" a
             same "$(agent c 'agent 172.18.0.2 "cat /etc/hostname"')" a
         """

@@ -294,8 +294,9 @@ impl Cluster<'_> {
             ),
         };
         let text = format!(
-            "{name} depends on the order in which the services start. {text}{}\nIt worked when it was started \
-             again later. {advice}",
+            "{name} {}depends on the order in which the services start. {text}{}\nIt stayed up when it was \
+             started again later. {advice}",
+            if misses.is_empty() { "probably " } else { "" },
             self.describe_misses(*id, misses)
         );
         let sign = Sign::At(*id, misses.last().map_or(*at, |it| it.at), "the failed start of");

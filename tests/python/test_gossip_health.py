@@ -10,6 +10,7 @@ from urllib.request import urlopen
 
 from consul_support import LIMIT_SECONDS, OVID, AgentCase, run
 from grading_support import wait_for
+from systems import InFolder
 
 needs_root = unittest.skipUnless(os.geteuid() == 0, "it needs root")
 
@@ -125,3 +126,43 @@ class Logs(AgentCase):
             self.assertNotIn("mail", daemon.services())
             (log / "lost").unlink()
             self.assertTrue(wait_for(lambda: "lost" not in self.problems(daemon), LIMIT_SECONDS))
+
+
+STALE = """
+network = "10.0.0.0/16"
+
+[servers]
+count = 1
+run = "sh serve {address}"
+env.OVID_GOSSIP_KEY = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
+
+# uses ovid-control
+[test]
+once = "sh ask"
+"""
+# From its third start on, the log is as it was at the second.
+SERVE = """
+log=data/gossip/gossip.local/0000000001.segment
+if [ -e earlier ]; then cp earlier $log; elif [ -e $log ]; then cp $log earlier; fi
+exec %s gossip serve --name n1 --data data --http $1:8500 --token a --plain
+"""
+ASK = """set -e
+ask() { path=$1; shift; curl -sSf -H 'X-Consul-Token: a' "$@" "n1:8500/$path"; }
+for name in web mail; do
+    ask v1/agent/service/register -X PUT -d "{\\"name\\": \\"$name\\"}"
+    ovid-control kill n1; ovid-control start n1; sleep 4
+done
+{ ask v1/agent/services; ask api/problems; } | grep 'mail\\|lost' || { echo "mail has vanished silently"; exit 1; }
+"""
+
+
+class InVirtualTime(InFolder):
+    def test_a_stale_segment_loses_no_service_silently(self):
+        self.require("curl")
+        self.put("system.toml", STALE)
+        self.put("ask", ASK)
+        self.put("serve", SERVE % OVID)
+        self.ovid("--seed", 1, status=0)
+        # Without its record of the end, the daemon is as blind as 0.5.0.
+        self.put("serve", "rm -f data/gossip/gossip.local/durable" + SERVE % OVID)
+        self.assertIn("mail has vanished silently", self.ovid("--seed", 1, "--shrink-limit", 0, status=1))

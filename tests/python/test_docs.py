@@ -31,6 +31,8 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 OVID = Path(os.environ.get("OVID_BIN") or CHECKOUT / "target" / "debug" / "ovid")
 PAGES = [
     "README.md",
+    "docs/start/student.md",
+    "docs/start/teacher.md",
     "docs/install.md",
     "docs/lab/course.md",
     "docs/lab/master.md",
@@ -44,7 +46,7 @@ PAGES = [
     "docs/run/herd.md",
 ]
 # These search for failures, as test_systems.py and test_system_regressions.py do with shorter runs.
-SEARCHING_PAGES = ["docs/build/systems.md", "docs/build/regressions.md"]
+SEARCHING_PAGES = ["docs/start/tester.md", "docs/build/systems.md", "docs/build/regressions.md"]
 PDB = "(Pdb) "
 PART = re.compile(r"^(<!-- not run: [^\n]+ -->\n)?```(\w*)\n(.*?)^```$|^#+ [^\n]*", re.MULTILINE | re.DOTALL)
 

@@ -271,9 +271,8 @@ fn bad_lines_are_named() {
 
 #[test]
 fn a_changed_export_is_refused_by_its_checksum() {
-    use sha2::Digest as _;
     let (body, end) = EXPORT.trim_end().rsplit_once('\n').expect("several lines");
-    let sum = data_encoding::HEXLOWER.encode(&sha2::Sha256::digest(format!("{body}\n")));
+    let sum = HEXLOWER.encode(&Sha256::digest(format!("{body}\n")));
     let text = format!("{body}\n{}\n", end.replace('}', &format!(",\"sha256\":\"{sum}\"}}")));
     assert_eq!(all(&text.replace('\n', "\r\n")), all(EXPORT));
     let error = parts(&text.replace("welcome", "welcomd"), &Choices::default()).expect_err("it is damaged");

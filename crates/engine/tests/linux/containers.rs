@@ -34,6 +34,11 @@ impl Container {
         let script = format!("cd {}; P={PROGRAMS}; {BASE}\n{build}", top.display());
         output(std::process::Command::new("sh").args(["-ec", &script]));
         let table = |path: &Path| {
+            if path == Path::new("opt/a") {
+                let mut attributes = FileAttributes::new(0o755, 0, 0, 0);
+                attributes.other_links = 1;
+                return Some(attributes);
+            }
             let &(_, mode, owner) = TABLE.iter().find(|it| path == Path::new(it.0))?;
             Some(FileAttributes::new(mode, owner, owner, 1000))
         };

@@ -349,7 +349,8 @@ fn a_segment_that_is_cut_anywhere_is_reported_unless_only_spare_space_is_gone() 
 #[test]
 fn a_crash_during_recovery_neither_hides_a_cut_nor_makes_one_of_a_torn_write() {
     for (is_cut, was_synced) in [(false, false), (false, true), (true, false), (true, true)] {
-        let (files, _) = filled(2, 30);
+        let (files, mut store) = filled(2, 30);
+        store.secure_end().expect("synced");
         if !was_synced {
             files.damage("durable", Vec::clear);
         }

@@ -55,7 +55,7 @@ pub(super) fn export(user: &str, arguments: &[&str]) -> Finished {
         .run()
 }
 
-/// The lines of a successful export, without the first one.
+/// The lines of a successful export, without the first one and the checksum that covers it.
 pub(super) fn lines(output: Finished) -> Vec<Value> {
     let text = output.ok();
     let mut lines =
@@ -65,7 +65,10 @@ pub(super) fn lines(output: Finished) -> Vec<Value> {
         (&head["type"], &head["format"], &head["version"]),
         (&json!("export"), &json!("ovid-chat"), &json!(1))
     );
-    lines.collect()
+    let mut lines: Vec<_> = lines.collect();
+    let end = lines.last_mut().and_then(Value::as_object_mut).expect("a last line");
+    assert!(end.remove("sha256").is_some(), "{end:?}");
+    lines
 }
 
 fn texts(lines: &[Value], conversation: u64) -> Vec<&str> {
@@ -116,9 +119,7 @@ fn an_export_is_complete_and_users_get_only_their_own_data() {
     );
     let last = all.iter().rfind(|line| line["type"] == "message").expect("a message");
     assert_eq!((&last["from"], &last["deleted"], &last["number"]), (&json!("carl"), &json!(true), &json!(2)));
-    let sum = all.last().and_then(|end| end["sha256"].as_str()).expect("a checksum");
-    let end =
-        json!({"type": "end", "users": 2, "conversations": 2, "messages": written.len() + 2, "sha256": sum});
+    let end = json!({"type": "end", "users": 2, "conversations": 2, "messages": written.len() + 2});
     assert_eq!(all.last(), Some(&end));
     // The operator's export for a user matches the user's own export. Only the operator sees user ids and
     // deleted users.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::chat;
-use super::client::{Client, Received, post, texts};
+use super::client::{Client, Received, is_done, post, texts};
 use crate::server::backups::{assert_refused, lose, wait_for_all_shards};
 use crate::server::boxes::Boxes;
 use crate::support::{Run, free_ports, wait_until};
@@ -46,6 +46,19 @@ impl Chat {
     }
 }
 
+/// A front closes its connections when it has to rebuild its view of the shards. Clients then log in again.
+fn post_as_ann(client: &mut Client, at: &str, to: &str, numbers: impl IntoIterator<Item = u64>) {
+    for number in numbers {
+        wait_until(&format!("message {number} is accepted"), || {
+            let answer = client.ask(post(to, number));
+            if answer.is_none() {
+                *client = Client::log_in(at, "ann", &[]);
+            }
+            answer.is_some_and(|answer| is_done(&answer))
+        });
+    }
+}
+
 #[test]
 fn a_single_box_serves_several_shards() {
     let at = format!("127.0.0.1:{}", free_ports(1).0);
@@ -74,8 +87,8 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     grown.reload(r#""shards": 3"#);
     let numbers = |friend: u64| friend * 20 + 1..=friend * 20 + 20;
     let mut ann = Client::log_in(&at[0], "ann", &[]);
-    ann.post_all("bob", numbers(0));
-    ann.post_all("cyd", numbers(1));
+    post_as_ann(&mut ann, &at[0], "bob", numbers(0));
+    post_as_ann(&mut ann, &at[0], "cyd", numbers(1));
     for server in &at {
         Client::log_in(server, "bob", &[]);
     }
@@ -89,7 +102,7 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     boxes.kill(0);
     let mut ann = Client::log_in(&at[3], "ann", &[]);
     for (friend, name) in (0..).zip(FRIENDS) {
-        ann.post_all(name, numbers(friend));
+        post_as_ann(&mut ann, &at[3], name, numbers(friend));
         let (mut client, mut received) = (Client::log_in(&at[2], name, &[]), Received::default());
         client.receive_upto(&mut received, 20);
         assert_eq!(received.texts(), texts(numbers(friend)));

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use mio::Waker;
+use ovid_agent::health::Vitals;
 use ovid_agent::text::needs_feature;
 use ovid_agent::{Done, Fetch};
 use tokio::runtime::Handle;
@@ -22,6 +23,8 @@ impl Fetches {
     pub(in crate::reactor) fn send(&mut self, _: WorkId, _: Fetch) -> Option<Done> {
         Some(Done::Failed(needs_feature("outgoing HTTP requests", "full")))
     }
+
+    pub(in crate::reactor) fn add_vitals(&self, _: &mut Vitals) {}
 
     pub(in crate::reactor) fn next_result(&mut self) -> Option<(WorkId, Done)> {
         None

@@ -39,6 +39,9 @@ class Runc(WithFolder):
         mounts.append({"destination": "/sys", "type": "sysfs", "source": "sysfs", "options": ["ro"]})
         for path, source in {**shown, "/course/ovid": OVID}.items():
             mounts.append({"destination": path, "source": str(source), "options": ["rbind", "ro"]})
+        # Otherwise a grader outside could take the same user id, and kill this one's processes as its own.
+        locks = next(filter(os.path.isdir, ("/run/lock", "/tmp")))
+        mounts.append({"destination": "/run/lock", "source": locks, "options": ["rbind", "rw"]})
         capabilities = [f"CAP_{name}" for name in CAPABILITIES.split()]
         config = {
             "ociVersion": "1.0.2",

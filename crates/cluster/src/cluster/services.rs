@@ -273,7 +273,7 @@ impl Cluster<'_> {
         if is_excused || node.orders.is_stopped {
             return;
         }
-        let is_early = self.engine.now() < node.status.started_at + node.status.slack + START_TIME;
+        let is_early = node.status.is_starting(self.engine.now());
         let is_by_policy = match policy {
             Restart::No => false,
             Restart::Always => true,
@@ -318,8 +318,7 @@ impl Cluster<'_> {
     fn is_disturbed(&self, id: u32) -> bool {
         let is_settled = |other: u32| {
             let node = &self.nodes[&other];
-            let is_new = node.starts > 1
-                && self.engine.now() < node.status.started_at + node.status.slack + START_TIME;
+            let is_new = node.starts > 1 && node.status.is_starting(self.engine.now());
             self.is_idle(other) || self.is_running(other) && node.conditions.paused_at.is_none() && !is_new
         };
         !self.cuts.is_empty() || !self.blueprint.servers.iter().all(|it| it.id == id || is_settled(it.id))
@@ -366,6 +365,11 @@ impl Cluster<'_> {
 }
 
 impl Status {
+    /// Whether the service has started so recently that it may not serve yet.
+    fn is_starting(&self, now: Time) -> bool {
+        now < self.started_at + self.slack + START_TIME
+    }
+
     pub(crate) fn starting_with(companions: Vec<u32>) -> Self {
         Self { companions: Some(companions), ..Self::default() }
     }

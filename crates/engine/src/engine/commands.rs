@@ -43,10 +43,10 @@ impl Engine {
     pub fn discard(&mut self, host: u32, discard: Discard) {
         self.kill(host);
         let is_used = self.files_of(host).is_some_and(|files| files.remove_root(discard));
-        if (!is_used || discard != Discard::Container)
-            && let Some((place, _)) = self.places.remove(&host)
-            && !is_used
-        {
+        if is_used && discard == Discard::Container {
+            return;
+        }
+        if let Some((place, _)) = self.places.remove(&host).filter(|_| !is_used) {
             self.files.remove(&place);
         }
     }

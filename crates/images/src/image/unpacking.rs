@@ -16,8 +16,7 @@ use super::cache::{self, LAYER_NAMES, LAYERS, TABLE, create, folder};
 use super::catalog::{self, Entry};
 use super::layer::Layer;
 use super::layers::{Merger, Tree};
-use super::stream;
-use super::stream::unwritable;
+use super::stream::{self, unwritable};
 
 /// An image in the cache.
 pub(super) struct Unpacked {

@@ -156,8 +156,9 @@ mod tests {
         assert_eq!(names(folder.path()), [""; 0], "an unfinished one is removed");
         Output::open(Some(&path), false).expect("opened").finish().expect("written");
         let written = fs::read_to_string(&path).expect("the file exists");
-        let end = r#"{"type":"end","users":0,"conversations":0,"messages":0,"sha256":"e3b0c442"#;
-        assert!(written.starts_with(end) && written.ends_with("b855\"}\n"), "{written}");
+        let sum = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+        let end = format!(r#"{{"type":"end","users":0,"conversations":0,"messages":0,"sha256":"{sum}"}}"#);
+        assert_eq!(written, end + "\n");
         assert!(Output::open(Some(&path), false).is_err());
         Output::open(Some(&path), true).expect("opened").finish().expect("replaced");
         fs::remove_file(&path).expect("removed");

@@ -13,7 +13,7 @@ use crate::cluster::mailbox::{Caller, Reply};
 type Item = (PathBuf, u32, Vec<u8>);
 
 impl Cluster<'_> {
-    /// `find` gives the place of the container whose name stands before a colon.
+    /// One of the two paths has the form `NAME:PATH`. `find` returns the index of the named container.
     pub(super) fn copy(
         &mut self,
         (caller, directory): (Caller, &Path),

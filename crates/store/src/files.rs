@@ -211,8 +211,12 @@ pub fn create_folder(folder: &Path) -> Result<(), StoreError> {
         path: folder.to_owned(),
         source,
     })?;
-    let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    sync_folder(parent)
+    sync_parent(folder)
+}
+
+/// Makes the creation or removal of `path` durable.
+pub(super) fn sync_parent(path: &Path) -> Result<(), StoreError> {
+    sync_folder(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
 }
 
 /// Makes the directory entries of `folder` durable.

@@ -6,13 +6,14 @@
 //! An empty file beside the log's folder says that the log exists, so that the loss of the whole folder is
 //! noticed too.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use ovid_agent::{Recovered, private};
 
 use super::{FileError, Files, Folder, LogStore, Opened, StoreError};
+use crate::files::sync_parent;
 use crate::segments::{UNREPORTED, numbers};
 
 impl LogStore {
@@ -34,8 +35,8 @@ impl LogStore {
         }
         let opened = Self::open_importing_old_log(path, former)?;
         if !was_known {
-            let created = private::file().create(true).truncate(true).open(&witness);
-            created.and_then(|_| sync_parent(&witness)).map_err(failed("create", &witness))?;
+            private::file().create(true).truncate(true).open(&witness).map_err(failed("create", &witness))?;
+            sync_parent(&witness)?;
         }
         let notice = opened.store.note_losses(&opened.recovered)?;
         Ok((opened, notice))
@@ -46,7 +47,7 @@ impl LogStore {
     pub fn forget(path: &Path) -> io::Result<()> {
         match fs::remove_file(witness_of(path)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| sync_parent(path)),
+            removed => removed.and_then(|()| sync_parent(path).map_err(io::Error::other)),
         }
     }
 }
@@ -107,10 +108,6 @@ fn witness_of(path: &Path) -> PathBuf {
     let mut name = path.components().as_path().as_os_str().to_owned();
     name.push(".exists");
     name.into()
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(std::path::absolute(path)?.parent().unwrap_or(path))?.sync_all()
 }
 
 const NOTICE: &str = "lost";

@@ -294,7 +294,7 @@ slurm: $(build)
 	OVID_BIN=$(ovid) .ci/slurm python3 tests/python/run.py test_slurm
 
 # The latest comes first. A release is upgraded from that one, and the soak from all.
-releases = 86bc1ce9 $(call size,,fefb6314 57b29c28 5c4e4beb e5f38d5 d053322)
+releases = 5ceda3e8 $(call size,,fefb6314 86bc1ce9 57b29c28 5c4e4beb e5f38d5 d053322)
 $(addprefix build/,$(releases)): build/%:
 	.ci/old-release $*
 upgrade/%: private inputs = $(program) tests/upgrade
@@ -303,7 +303,7 @@ $(addprefix upgrade/,$(releases)): upgrade/%: $(build) build/%
 	$(python) tests/upgrade/rolling.py $* "$$(.ci/old-release $*)" $(ovid)
 	$(if $(filter 5c4e4beb,$*),$(python) tests/upgrade/herd_mail.py "$$(.ci/old-release $*)" $(ovid))
 upgrade/graders: $(build)
-	for release in 86bc1ce9 fefb6314; do python3 tests/upgrade/virtual_time.py $$release $(ovid); done
+	for release in 86bc1ce9 fefb6314 5ceda3e8; do python3 tests/upgrade/virtual_time.py $$release $(ovid); done
 
 arm64-parts = $(addprefix arm64/6.12/,stepper linux engine labs) $(call size,,$(addprefix arm64/6.1/,stepper linux engine labs))
 arm64/%: private inputs = $(tester) .ci/arm64 .ci/arm64-rust

@@ -26,7 +26,7 @@ import ovid_chat
 
 FIRST_RELEASE = "d053322"
 # The releases that have today's feature levels and stored formats.
-CURRENT_RELEASES = ("5c4e4beb", "57b29c28", "86bc1ce9", "fefb6314")
+CURRENT_RELEASES = ("5c4e4beb", "57b29c28", "86bc1ce9", "fefb6314", "5ceda3e8")
 SERVICES = {
     "store": Store,
     "local-stores": LocalStores,

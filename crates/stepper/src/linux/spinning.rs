@@ -17,6 +17,9 @@
 //! A thread whose state keeps changing is preempted only when it has used the program's `stall_limit` of CPU
 //! time, at an instruction that the real clock decides. The run may then not repeat, which its hash shows.
 //! A thread that times ever longer computations would get there anyway, and is preempted sooner.
+//!
+//! Once preempted, a computation takes as much virtual time as CPU time for another `stall_limit`. Then each
+//! slice takes up to 25 times as much virtual time, so that an endless loop stays affordable.
 
 use std::hash::{Hash as _, Hasher as _};
 use std::time::Duration;

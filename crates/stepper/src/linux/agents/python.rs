@@ -2,6 +2,11 @@
 //!
 //! A request is a call whose first argument is [`MAGIC`], which Linux would reject. Those without data use
 //! `setpriority`, during which Python keeps the interpreter's lock, so that no other thread notices them.
+//!
+//! Loading pdb takes no virtual time, and pdb has its own copies of the modules that the program has not yet
+//! imported, so that a breakpoint leaves the run unchanged. That fails if threads are held, if another thread
+//! waits for the interpreter's lock, or if a process with several threads later imports a module that pdb has
+//! loaded. Rarely, the readings of the clock that begin an import add up to a microsecond.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,8 @@
 //! The generated part of /proc, which agrees with the virtual ids, clocks and sockets. The constant files are
 //! in [`setup`](crate::linux::setup).
+//!
+//! It shows neither the names of Unix sockets nor an eventfd's current count. Of a file's hard links, it
+//! shows the one that was opened last.
 
 use std::fmt::Write as _;
 use std::fs;

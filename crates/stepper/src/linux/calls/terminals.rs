@@ -1,4 +1,7 @@
 //! The calls on pseudoterminals. The machine's own terminals do not exist for a program.
+//!
+//! Unlike on Linux, a blocking write waits only until the terminal has some room, and a terminal's owner and
+//! mode have no effect.
 
 use std::path::Path;
 use std::rc::Rc;

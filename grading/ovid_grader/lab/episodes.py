@@ -1,4 +1,4 @@
-"""The one generator of short scripts, for all labs. docs/lab/search.md describes its interface.
+"""The one generator of short scripts, for all labs. docs/lab/promises.md has an example.
 
 An *episode* plays one `Situation`: a load, a fault, the recovery, and then silence, so that no later command wakes a
 server that is stuck. Starting servers costs more than an episode does, so a script has several. It ends with a *rush*

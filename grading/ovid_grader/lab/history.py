@@ -1,6 +1,6 @@
 """The history of one run, and the violations that a lab's model finds in it.
 
-A lab's `model.py` imports this module. docs/lab/own.md describes the interface.
+A lab's `model.py` imports this module. docs/lab/promises.md describes the interface.
 """
 
 from __future__ import annotations

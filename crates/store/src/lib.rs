@@ -28,8 +28,8 @@
 //!   mistaken for damage and "repaired".
 //! - Reading arbitrary bytes never panics.
 //!
-//! Opening a log verifies all of its files. One kind of loss is undetectable: if the last records are zeroed
-//! and their file keeps its length, they look as if they had never been written.
+//! Opening a log verifies all of its files. Zeroed records at the end are detected only as far as the file
+//! `durable` covers them. Beyond that, they look as if they had never been written.
 
 mod capacity;
 mod copy_on_write;

@@ -1,4 +1,8 @@
 //! Checks that the restored shards of a service are consistent with each other.
+//!
+//! Each shard's timestamps come from its own leader, so clock skew can put one restore point on both sides of
+//! a key migration, or of a change to a chat's conversation. The check therefore reads all shards, including
+//! those of other machines.
 
 use std::fmt::Display;
 

@@ -4,6 +4,9 @@
 //! The main thread makes all decisions. Other threads send it events through a bounded channel: signals, the
 //! boxes' output, and their responses to `status`. A box that dies is reported with its exit status and is
 //! not restarted.
+//!
+//! With `--seed N`, the boxes get the seeds N, N + 1 and so on, in address order. If this process is killed,
+//! its boxes stop by themselves. On macOS, a box that SIGSTOP has suspended stops only when it is resumed.
 
 mod board;
 mod events;

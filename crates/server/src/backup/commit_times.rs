@@ -1,4 +1,7 @@
 //! The commit times of log entries. The log itself stores no timestamps.
+//!
+//! An entry whose upload is delayed by a storage outage, a change of the leader or a restart may therefore
+//! get a later time than that of its commit.
 
 use std::collections::VecDeque;
 

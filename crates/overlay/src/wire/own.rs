@@ -1,8 +1,9 @@
 //! Ovid's own wire format: length-prefixed frames.
 //!
-//! A connection starts with a hash of the overlay's name, which lets several overlays share a port
-//! ([`Carries::Shared`](ovid_agent::Carries::Shared)). Each side's first frame is a [`Hello`]. Every later
-//! frame starts with a byte that gives its kind.
+//! A connection starts with the first eight bytes of the SHA-256 of the overlay's name, which lets several
+//! overlays share a port ([`Carries::Shared`](ovid_agent::Carries::Shared)). The overlay of the chat room
+//! lab is named `ovid server`. Frames follow, each with a 4-byte big-endian length. Each side's first frame
+//! is a [`Hello`]. Every later frame starts with a byte that gives its kind.
 
 use bytes::Bytes;
 use ovid_agent::grid::BoxAddress;

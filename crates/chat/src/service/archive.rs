@@ -17,7 +17,8 @@
 //!   is inserted once.
 //! - The barrier follows the token read, so a writer's state is at least as new as anything that earlier
 //!   writers copied. Database rows therefore never revert to older values. A deposed leader is fenced off by
-//!   its successor's first transaction.
+//!   its successor's first transaction. If it froze during a transaction, its successor waits until Postgres
+//!   aborts that idle transaction, after 5 s.
 //! - The exception is a chat that was restored from a backup. The writer detects this case because the
 //!   database is ahead of the state even after the barrier. The existing database rows are then *retired*:
 //!   they are kept, and the chat is copied again from scratch.

@@ -1,6 +1,7 @@
 """The names in Brightspace's download of an assignment, and the headers of its export of grades.
 
-D2L publishes no source. docs/lab/exports.md describes the layouts that are assumed.
+D2L publishes no source. docs/lab/exports.md describes the layouts that are assumed. The headers follow its
+manual for importing grades and public tools that read its export. The names in the download are undocumented.
 """
 
 from __future__ import annotations

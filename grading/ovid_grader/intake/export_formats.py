@@ -1,7 +1,10 @@
 """How each learning management system names the entries of its export, and whose they are.
 
 The sources are Canvas's lib/content_zipper.rb and Moodle's mod/assign/classes/downloader.php. Blackboard and
-Gradescope publish no source; docs/lab/exports.md describes the layouts that are assumed.
+Gradescope publish no source; docs/lab/exports.md describes the layouts that are assumed. They come from
+public tools that read Gradescope's export and the download of Blackboard's Original course view. GitHub
+Classroom and Classroom 50 follow the source of their download commands. Names that fit no system are read as
+a plain export.
 """
 
 from __future__ import annotations

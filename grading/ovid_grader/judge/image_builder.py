@@ -2,6 +2,7 @@
 
 The builder's client runs outside the sandbox, with the caller's rights. So it gets only a private copy of the upload
 in which no link leads outside, and no option whose value could name another file or one of the caller's variables.
+Each image gets a random name, and is removed once it has been saved.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ The machine's files are there, read-only, because a submission may need any comp
 writable: an overlay whose changes vanish, or a copy where there are no overlays. Expected outputs, the grader, the
 reports and the usual places of secrets look empty. /tmp, /dev, /run and /proc are private. Everything writable is one
 file system in memory of a limited size.
+
+A regular user can mount an overlay only from Linux 5.11.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 //!
 //! With inherited surroundings, it follows the project's files instead of the real clock. A seed and a saved
 //! failure thus give the same run on any day, until a file changes. A replay names its date.
+//!
+//! A saved failure has no date of its own, and runs with that of the command.
 
 use std::collections::VecDeque;
 use std::fs;

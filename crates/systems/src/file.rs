@@ -1,4 +1,4 @@
-//! The file that describes a system. docs/build/systems.md is its manual.
+//! The file that describes a system. docs/build/system-file.md is its manual.
 
 mod command;
 mod containers;

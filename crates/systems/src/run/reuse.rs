@@ -2,6 +2,11 @@
 //!
 //! Consecutive seeds start their servers in the same way, and differ only from the moment when those are
 //! ready. The attempts at shrinking a seed agree for longer. All of them use one [`Journal`].
+//!
+//! A cluster cannot be saved if a program has a Unix socket or a named pipe outside its host's folders, or a
+//! lease on a file. The same holds for a timerfd, a pidfd, an inotify instance or the standard input in an
+//! epoll set if only a duplicate of its descriptor is left, and for a child of `vfork` that has changed its
+//! user and not yet executed its program. Each seed then starts the cluster again.
 
 use std::cell::{Cell, RefCell};
 use std::fs;

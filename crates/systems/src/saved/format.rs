@@ -1,6 +1,9 @@
 //! The TOML of a saved failure. Reading it also checks that the system still allows its faults.
 //!
 //! The table `run` comes last, so that a file which has lost its end is refused.
+//!
+//! A step's `bytes` is its length, rounded down to a power of two. One in `one-in` steps of the run was such
+//! a step.
 
 use std::fmt::Display;
 use std::path::PathBuf;

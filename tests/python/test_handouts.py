@@ -137,6 +137,12 @@ class Contents(Course):
 
 
 class IncludedLabs(Course):
+    def test_no_handout_gives_a_warning(self):
+        for lab in sorted(path.name for path in (CHECKOUT / "labs").iterdir() if path.is_dir()):
+            with self.subTest(lab):
+                self.assertEqual(self.init(lab).stderr, "")
+            shutil.rmtree(self.alice)
+
     def test_a_handout_selects_its_lab_and_adds_the_students_tests(self):
         self.init("paxos")
         labs_own = self.listed(self.folder, "--lab", "paxos")

@@ -145,6 +145,14 @@ class Calls:
         )
 
 
+def has_stray_slash(old, new):
+    """Whether a rename concerns a file that is no folder, although a path ends in a slash."""
+    names = [old.rstrip("/"), new.rstrip("/")]
+    return names != [old, new] and any(
+        os.path.lexists(name) and not stat.S_ISDIR(os.lstat(name).st_mode) for name in names
+    )
+
+
 def run(seed):
     top, calls = os.open(".", os.O_PATH), Calls(seed)
     for _ in range(150):
@@ -153,6 +161,10 @@ def run(seed):
             result = function(*arguments)
         except OSError as error:
             result = errno.errorcode[error.errno]
+        # If one path also contains the other, Linux 6.18 reports the slash, and later versions the paths.
+        is_nested = function.__name__.startswith("rename") and result in ("ENOTEMPTY", "EINVAL")
+        if is_nested and has_stray_slash(*arguments[:2]):
+            result = "ENOTDIR"
         print(f"{seed}: {function.__name__}", *(repr(it)[:30] for it in arguments), "->", result)
     os.fchdir(top)
     os.umask(0o22)

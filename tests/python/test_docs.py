@@ -217,5 +217,10 @@ def anchors(page):
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--follow"]:
         follow_here(float(sys.argv[2]))
+    elif sys.argv[1:2] == ["--pages"]:
+        for name in sys.argv[2:]:
+            followed = follow(Path(name).read_text())
+            assert followed.returncode == 0, f"{name}: {followed.stdout[-2000:]}{followed.stderr}"
+            print(f"{name}: every command works")
     else:
         unittest.main()

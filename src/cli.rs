@@ -21,6 +21,8 @@ mod sim;
 #[cfg(feature = "tester")]
 mod student;
 #[cfg(feature = "tester")]
+mod summary;
+#[cfg(feature = "tester")]
 mod tester;
 mod trace;
 #[cfg(feature = "full")]

@@ -85,10 +85,26 @@ fn status_fails_if_no_box_has_a_control_port() {
 }
 
 #[test]
-fn only_the_long_help_of_sim_has_the_tuning_flags() {
-    let (short, long) = (ovid(&["sim", "-h"]).run().ok(), ovid(&["sim", "--help"]).run().ok());
-    assert!(short.contains("--explore") && !short.contains("--arwl"), "{short}");
-    assert!(long.contains("--arwl"), "{long}");
+fn the_short_help_has_the_common_flags_and_the_long_help_has_all() {
+    let cache = temp_dir();
+    for (command, common, rare) in [
+        ("test", "--seeds", "--only-faults"),
+        ("maelstrom test", "--virtual-time", "--holds"),
+        ("grade", "--class", "--late-penalty"),
+        ("master", "--trace", "--history"),
+        ("server", "--peer", "--arwl"),
+        ("gossip serve", "--join", "--superuser"),
+        ("sim", "--explore", "--arwl"),
+    ] {
+        let [short, long] = ["-h", "--help"].map(|flag| {
+            let words: Vec<&str> = command.split(' ').chain([flag]).collect();
+            ovid(&words).env("XDG_CACHE_HOME", cache.path()).run().ok()
+        });
+        assert!(short.contains(common) && !short.contains(rare), "{short}");
+        assert!(long.contains(common) && long.contains(rare), "{long}");
+        let flags = short.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
+        assert!(flags.count() <= 16, "{short}");
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
 use super::Cli;
+use super::summary::shorten;
 
 const GROUPS: [(&str, &[&str]); 4] = [
     (
@@ -76,7 +77,7 @@ pub(super) fn explain(mut error: Error) -> Error {
     let first = words.get(1).map_or("", String::as_str);
     let tip = match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            return documented().try_get_matches().err().unwrap_or(error);
+            return shorten(documented()).try_get_matches().err().unwrap_or(error);
         }
         ErrorKind::InvalidSubcommand if is_left_out(first) => Some(NEEDS_FULL),
         ErrorKind::InvalidSubcommand => {

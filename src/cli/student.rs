@@ -5,9 +5,11 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use clap::{Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{CommandFactory as _, Parser, Subcommand};
 use ovid_course::File;
 
+use super::summary::shorten;
 use super::{exit_code, host, print_usage, tester, trace};
 
 /// Runs and tests your solution of a lab. This is ovid for students, which has no solutions.
@@ -38,6 +40,9 @@ enum Command {
 pub fn run(files: &'static [File]) -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
+        Err(error) if error.kind() == ErrorKind::DisplayHelp => {
+            return print_usage(&shorten(Cli::command()).try_get_matches().err().unwrap_or(error));
+        }
         Err(error) => return print_usage(&error),
     };
     exit_code(match cli.command {

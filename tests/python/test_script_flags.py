@@ -1,31 +1,19 @@
 """src/cli/script_flags.tsv lists the flags of the grader and the master for `ovid help`, `ovid man` and completions."""
 
 import argparse
-import contextlib
 import os
 import unittest
 from pathlib import Path
-from unittest import mock
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 
 import packages  # noqa: F401
 
-import master
 from ovid_grader.commands import options, slurm_run
+from ovid_master.commands import options as master_options
 
 FILE = CHECKOUT / "src" / "cli" / "script_flags.tsv"
 WRITE = "OVID_WRITE_REFERENCE"
-
-
-def parser_of_master():
-    """The master builds its parser and uses it in one function, so the parser is caught when it prints its help."""
-    with (
-        mock.patch.object(argparse.ArgumentParser, "print_help", autospec=True) as print_help,
-        contextlib.suppress(SystemExit),
-    ):
-        master.parse_options(["--help"])
-    return print_help.call_args.args[0]
 
 
 def rows(command, parser):
@@ -48,7 +36,9 @@ def rows(command, parser):
 
 class ScriptFlags(unittest.TestCase):
     def test_the_file_has_the_flags_of_both_scripts(self):
-        current = "".join([*rows("grade", options.make_parser()), *rows("master", parser_of_master())])
+        current = "".join(
+            [*rows("grade", options.make_parser()), *rows("master", master_options.make_parser())]
+        )
         current += "".join(rows("slurm", slurm_run.make_parser()))
         if WRITE in os.environ:
             FILE.write_text(current)

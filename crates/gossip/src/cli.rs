@@ -29,6 +29,8 @@ const HTTP_CONSUL: SocketAddr = SocketAddr::new(HTTP.ip(), 8500);
 #[command(defer = true)]
 pub enum GossipCommand {
     /// Run the gossip daemon on this host
+    ///
+    /// Without --join, it starts a new cluster, and prints the command with which other hosts join.
     #[command(alias = "agent")]
     Serve(Box<serve::ServeArgs>),
     /// List the members of the cluster

@@ -56,8 +56,8 @@ enum HerdCommand {
     Invite(client::InviteArgs),
     /// Close an invitation to a private group, or all of them
     Close(client::CloseArgs),
-    /// Send another command: topic, mute, unmute, remove, readmit, moderator, dismiss, nick, ignore or
-    /// unignore
+    /// Send another command: topic, mute, unmute, remove, readmit, moderator, dismiss, nick, key, ignore
+    /// or unignore
     Tell(client::TellArgs),
     /// Run a manager for clients and nodes of the original Herd
     Manager(manager::ManagerArgs),

@@ -28,27 +28,6 @@ pub struct SystemArgs {
     /// `python3 -m unittest` or `cargo test`
     #[arg(last = true, value_name = "COMMAND", conflicts_with_all = ["file", "init", "merge"])]
     pub(crate) command: Vec<String>,
-    /// Run only this test of the suite, as named in the report. Can be repeated
-    #[arg(long = "test", value_name = "NAME", conflicts_with_all = ["init", "merge"])]
-    pub(crate) tests: Vec<String>,
-    /// Leave out these services of the Compose project, such as one that needs Docker's socket
-    #[arg(long, value_name = "SERVICES", value_delimiter = ',', conflicts_with_all = ["command", "init", "merge"])]
-    pub(crate) omit: Vec<String>,
-    /// Instead of testing, remove the images from the cache that have not been used for so many days
-    #[arg(long, value_name = "DAYS", conflicts_with_all = ["file", "command", "init", "merge"])]
-    pub(crate) prune_images: Option<u16>,
-    /// Stop at the first seed in which a suite fails, instead of measuring how often each test fails
-    #[arg(long)]
-    pub(crate) fail_fast: bool,
-    /// If a test of COMMAND fails in every seed, run COMMAND on Linux itself, and show both verdicts
-    #[arg(long, requires = "command", conflicts_with_all = ["shard", "saved", "for_grader"])]
-    pub(crate) compare: bool,
-    /// Run only the file's `build`, for example before shards that share a folder
-    #[arg(long, conflicts_with_all = ["init", "merge"])]
-    pub(crate) only_build: bool,
-    /// Leave out the file's `build`
-    #[arg(long)]
-    pub(crate) no_build: bool,
     /// Write a working example to FILE, with its programs beside it, instead of testing
     #[arg(long)]
     pub(crate) init: bool,
@@ -59,79 +38,114 @@ pub struct SystemArgs {
     /// The number of consecutive seeds to run [default: 10, or 1 with --seed]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) seeds: Option<u32>,
-    /// End with the first seed that finishes after this much real time, in seconds
-    #[arg(long, value_name = "SECONDS")]
-    pub(crate) budget: Option<u32>,
     /// The first seed [default: 1]
     #[arg(long, group = "one_run")]
     pub(crate) seed: Option<u64>,
-    /// Run only one share of the seeds, such as 2/4 on the second of four machines
-    #[arg(long, value_name = "K/N", default_value = "1/1")]
-    pub(crate) shard: Shard,
-    /// Instead of testing, combine the JSON reports of all shards, and judge the properties over all seeds
-    #[arg(long, value_name = "REPORT", num_args = 1.., conflicts_with_all = ["init", "seed", "seeds", "shard"])]
-    pub(crate) merge: Vec<PathBuf>,
+    /// End with the first seed that finishes after this much real time, in seconds
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) budget: Option<u32>,
+    /// How long faults are injected, in virtual seconds [default: as in the file]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
+    pub(crate) time_limit: Option<u64>,
     /// The number of runs at a time [default: the number of CPUs]
     #[arg(long, value_name = "COUNT")]
     pub(crate) jobs: Option<NonZeroUsize>,
+    /// Run only this test of the suite, as named in the report. Can be repeated
+    #[arg(long = "test", value_name = "NAME", conflicts_with_all = ["init", "merge"])]
+    pub(crate) tests: Vec<String>,
+    /// Stop at the first seed in which a suite fails, instead of measuring how often each test fails
+    #[arg(long)]
+    pub(crate) fail_fast: bool,
     /// Write a JUnit XML report, with one test case per seed and per test of a suite
     #[expect(clippy::doc_markdown, reason = "this is help text")]
     #[arg(long, value_name = "FILE")]
     pub(crate) junit: Option<PathBuf>,
-    /// Write a JSON report
-    #[arg(long, value_name = "FILE")]
-    pub(crate) json: Option<PathBuf>,
     /// Write which of your source lines the seeds have reached, in LCOV's format. With --merge, those of all
     /// shards, which must have run with this flag
     #[arg(long, value_name = "FILE", conflicts_with_all = ["init", "for_grader"])]
     pub(crate) coverage: Option<PathBuf>,
-    /// Start the servers in a copy of this folder, and hide the folder of FILE and the results from them
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["init", "merge"])]
-    pub(crate) server_folder: Option<PathBuf>,
     /// The folder for results
     #[arg(long, value_name = "DIR", default_value = "store")]
     #[arg(default_value_if("command", ArgPredicate::IsPresent, SUITE_STORE))]
     pub(crate) store: PathBuf,
-    /// Which of each host's files go to the folder nodes in the results [default: auto, or changed with a
-    /// COMMAND or --server-folder]
-    #[arg(long, value_name = "WHICH", value_enum)]
-    node_files: Option<NodeFiles>,
-    /// The real time to spend on shrinking a failure, in seconds [default: 60, or 0 for one seed]
-    #[arg(long, value_name = "SECONDS")]
-    pub(crate) shrink_limit: Option<u32>,
-    /// How long faults are injected, in virtual seconds [default: as in the file]
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
-    pub(crate) time_limit: Option<u64>,
+    /// If a test of COMMAND fails in every seed, run COMMAND on Linux itself, and show both verdicts
+    #[arg(long, requires = "command", conflicts_with_all = ["shard", "saved", "for_grader"])]
+    #[arg(help_heading = "Suites and Compose projects")]
+    pub(crate) compare: bool,
     /// The start of the calendar, such as 2030-06-01 [default: as in the file, or with a COMMAND, the
     /// midnight after the last change to the folder's files]
     #[arg(long, value_parser = date::parse)]
+    #[arg(help_heading = "Suites and Compose projects")]
     pub(crate) date: Option<u64>,
-    /// Until the faults end, send only the requests with these numbers. Shrinking prints this flag
-    #[arg(long, value_name = "NUMBERS")]
-    pub(crate) only_requests: Option<Numbers>,
-    /// Inject only the faults with these numbers, such as 3,7-9 or none. Shrinking prints this flag
-    #[arg(long, value_name = "NUMBERS")]
-    pub(crate) only_faults: Option<Numbers>,
-    /// Hold threads between their system calls only this many times, or never with 0. Shrinking prints this
-    /// flag
-    #[arg(long, value_name = "COUNT")]
-    pub(crate) holds: Option<u64>,
+    /// Leave out these services of the Compose project, such as one that needs Docker's socket
+    #[arg(long, value_name = "SERVICES", value_delimiter = ',', conflicts_with_all = ["command", "init", "merge"])]
+    #[arg(help_heading = "Suites and Compose projects")]
+    pub(crate) omit: Vec<String>,
+    /// Instead of testing, remove the images from the cache that have not been used for so many days
+    #[arg(long, value_name = "DAYS", conflicts_with_all = ["file", "command", "init", "merge"])]
+    #[arg(help_heading = "Suites and Compose projects")]
+    pub(crate) prune_images: Option<u16>,
     /// The most crash points to try one by one in every third seed of a search [default: 20, or 0 for a
     /// Compose project without a test]
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", help_heading = "The search")]
     pub(crate) crash_points: Option<usize>,
-    /// Crash the servers at this point of the seed, as fault 0. A search prints this flag
+    /// The real time to spend on shrinking a failure, in seconds [default: 60, or 0 for one seed]
+    #[arg(long, value_name = "SECONDS", help_heading = "The search")]
+    pub(crate) shrink_limit: Option<u32>,
+    /// Write a JSON report
+    #[arg(long, value_name = "FILE", help_heading = "Scripts and CI")]
+    pub(crate) json: Option<PathBuf>,
+    /// Run only one share of the seeds, such as 2/4 on the second of four machines
+    #[arg(long, value_name = "K/N", default_value = "1/1")]
+    #[arg(help_heading = "Scripts and CI")]
+    pub(crate) shard: Shard,
+    /// Instead of testing, combine the JSON reports of all shards, and judge the properties over all seeds
+    #[arg(long, value_name = "REPORT", num_args = 1.., conflicts_with_all = ["init", "seed", "seeds", "shard"])]
+    #[arg(help_heading = "Scripts and CI")]
+    pub(crate) merge: Vec<PathBuf>,
+    /// Run only the file's `build`, for example before shards that share a folder
+    #[arg(long, conflicts_with_all = ["init", "merge"])]
+    #[arg(help_heading = "Scripts and CI")]
+    pub(crate) only_build: bool,
+    /// Leave out the file's `build`
+    #[arg(long, help_heading = "Scripts and CI")]
+    pub(crate) no_build: bool,
+    /// Start the servers in a copy of this folder, and hide the folder of FILE and the results from them
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["init", "merge"])]
+    #[arg(help_heading = "Scripts and CI")]
+    pub(crate) server_folder: Option<PathBuf>,
+    /// Which of each host's files go to the folder nodes in the results [default: auto, or changed with a
+    /// COMMAND or --server-folder]
+    #[arg(long, value_name = "WHICH", value_enum)]
+    #[arg(help_heading = "Scripts and CI")]
+    node_files: Option<NodeFiles>,
+    /// Until the faults end, send only the requests with these numbers
+    #[arg(long, value_name = "NUMBERS")]
+    #[arg(help_heading = "Flags that a failure prints")]
+    pub(crate) only_requests: Option<Numbers>,
+    /// Inject only the faults with these numbers, such as 3,7-9 or none
+    #[arg(long, value_name = "NUMBERS")]
+    #[arg(help_heading = "Flags that a failure prints")]
+    pub(crate) only_faults: Option<Numbers>,
+    /// Hold threads between their system calls only this many times, or never with 0
+    #[arg(long, value_name = "COUNT")]
+    #[arg(help_heading = "Flags that a failure prints")]
+    pub(crate) holds: Option<u64>,
+    /// Crash the servers at this point of the seed, as fault 0
     #[arg(long, value_name = "POINT", requires = "seed", conflicts_with = "seeds")]
+    #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) crash_point: Option<u64>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "one_run", conflicts_with = "seeds")]
+    #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) hash: Option<RunHash>,
-    #[command(flatten)]
-    pub(crate) saved: SavedArgs,
     /// Write every system call of the failing or last seed to syscalls.log in its results folder, up to 256
     /// MiB
     #[arg(long, conflicts_with_all = ["init", "merge"])]
+    #[arg(help_heading = "Debugging")]
     pub(crate) syscall_log: bool,
+    #[command(flatten)]
+    pub(crate) saved: SavedArgs,
     /// For the grader, which repeats failures itself: run each seed once
     #[arg(long, hide = true)]
     pub(crate) for_grader: bool,

@@ -87,19 +87,21 @@ def maximum(text: str) -> float:
 def add_to(parser: argparse.ArgumentParser) -> None:
     """Adds the options."""
     group = parser.add_argument_group("a whole class")
-    group.add_argument(
+    late = parser.add_argument_group("late work")
+    shards = parser.add_argument_group("a class on several machines")
+    parser.add_argument(
         "--class",
         dest="export",
         metavar="EXPORT",
         help="grade every student in this zip or folder, as exported by Canvas, Moodle, Gradescope, Blackboard, "
         "Brightspace or GitHub Classroom",
     )
-    group.add_argument(
+    parser.add_argument(
         "--out",
         metavar="DIR",
         help="the folder for the gradebook and the feedback pages; a rerun grades only what has changed",
     )
-    group.add_argument(
+    parser.add_argument(
         "--roster",
         metavar="FILE",
         help="the course's exported gradebook, as CSV or xlsx; a copy of it gets the scores",
@@ -140,38 +142,38 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help="grade only this student, even if nothing has changed; repeatable",
     )
-    group.add_argument(
+    late.add_argument(
         "--deadline", metavar="TIME", help="when submissions were due, such as 2027-03-01T17:00"
     )
-    group.add_argument(
+    late.add_argument(
         "--late-penalty",
         type=percent,
         metavar="PERCENT",
         help="the share of the score that is lost for each started day after the deadline (default: 0)",
     )
-    group.add_argument(
+    late.add_argument(
         "--extension",
         action="append",
         default=[],
         metavar="NAME=TIME",
         help="a different deadline for one student; repeatable",
     )
-    group.add_argument(
+    late.add_argument(
         "--extension-file",
         metavar="FILE",
         help="a CSV file with a student and a different deadline in each row",
     )
-    group.add_argument(
+    shards.add_argument(
         "--shard", type=shard, metavar="I/N", help="grade only part I of N of the class, for a later --merge"
     )
-    group.add_argument(
+    shards.add_argument(
         "--merge",
         nargs="+",
         default=[],
         metavar="DIR",
         help="grade nothing, but combine the results in these folders of shards",
     )
-    group.add_argument(
+    shards.add_argument(
         "--accept-weaker",
         action="store_true",
         help="with --merge: also take results that had fewer checks, other options or other runtimes than the rest",

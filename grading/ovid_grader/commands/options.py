@@ -8,7 +8,6 @@ import os
 import shlex
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ovid_grader import GRADER
 from ovid_grader.commands import class_options, debug_options
@@ -27,9 +26,7 @@ from ovid_master.run.trials import VIRTUAL_TIME
 from ovid_master.script import handout_file
 from ovid_master.system import debug_flags
 from ovid_master.system.calling import called_as
-
-if TYPE_CHECKING:
-    from _typeshed import SupportsWrite
+from ovid_master.system.parser import Parser
 
 SCRIPT = "grading.py"
 PROGRAM = called_as(SCRIPT)
@@ -85,30 +82,31 @@ def zero_or_more(text: str) -> int:
     return value
 
 
-class _Parser(argparse.ArgumentParser):
-    def print_help(self, file: SupportsWrite[str] | None = None) -> None:
-        """Unlike argparse, lets a closed pipe raise its error, also when the text is longer than the buffer."""
-        print(self.format_help(), end="", file=file)
-
-
 def make_parser() -> argparse.ArgumentParser:
     """All options."""
-    parser = _Parser(
+    parser = Parser(
         prog=PROGRAM,
+        operand="DIR",
         description="Builds a submission, runs every test against it in a sandbox, and explains each failure.",
         epilog=EPILOG,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-        allow_abbrev=False,
     )
+    parser.allow_abbrev = False
+    # The order of the options below is that of a printed command, which a class's records compare.
     what = parser.add_argument_group("what is graded")
-    what.add_argument("folder", nargs="?", metavar="DIR", help="the submission; short for --submission DIR")
+    how = parser.add_argument_group("how tests run")
+    results = parser.add_argument_group("results")
+    sandbox = parser.add_argument_group("the sandbox")
+    limits = parser.add_argument_group("resource limits")
+    checking = parser.add_argument_group("checking a lab")
+    hosted = parser.add_argument_group("Gradescope and Autolab")
+    parser.add_argument("folder", nargs="?", metavar="DIR", help="the submission; short for --submission DIR")
     what.add_argument(
         "--submission",
         metavar="DIR",
         help="the folder with build, process and stopall "
         "(default: the current folder; for grading.py, the lab's solution)",
     )
-    what.add_argument(
+    parser.add_argument(
         "--lab",
         default="chatroom",
         metavar="NAME",
@@ -119,7 +117,7 @@ def make_parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="the folder of name.input and name.output pairs (default: the lab's tests)",
     )
-    what.add_argument(
+    parser.add_argument(
         "-k",
         dest="pattern",
         action="append",
@@ -139,25 +137,24 @@ def make_parser() -> argparse.ArgumentParser:
     what.add_argument(
         "--hash", metavar="HASH", help="the hash of the run to repeat; a run with another one says so"
     )
-    what.add_argument(
+    parser.add_argument(
         "--list", action="store_true", help="list the tests and their points without running them"
     )
-    what.add_argument(
+    checking.add_argument(
         "--check",
         action="store_true",
         help="check the lab itself: its solution must pass, and each wrong submission must fail",
     )
-    what.add_argument(
+    checking.add_argument(
         "--matrix", action="store_true", help="with --check: run all tests on each wrong submission"
     )
-    what.add_argument(
+    checking.add_argument(
         "--mutants",
         type=at_least_one,
         metavar="N",
         help="with --check: grade up to N mechanically changed copies of the lab's Python reference instead",
     )
-    how = parser.add_argument_group("how tests run")
-    how.add_argument(
+    parser.add_argument(
         "--jobs",
         type=job_count,
         default=1,
@@ -165,7 +162,7 @@ def make_parser() -> argparse.ArgumentParser:
         help="run N tests in parallel; auto chooses N from the CPUs and memory "
         "(default: one per CPU in virtual time, otherwise 1; with --check, 4; with --class, auto)",
     )
-    how.add_argument(
+    parser.add_argument(
         "--repeat",
         type=at_least_one,
         default=1,
@@ -177,7 +174,7 @@ def make_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="start no test after a wrong one; tests run in the order of -k, or in a handout the simplest first",
     )
-    how.add_argument(
+    parser.add_argument(
         "--failed",
         action="store_true",
         help="run only the tests that failed when they last ran, with the same seeds; all tests if there are none",
@@ -209,7 +206,7 @@ def make_parser() -> argparse.ArgumentParser:
     clock.add_argument(
         "--real-time", action="store_true", help="run every test in real time, without the search"
     )
-    how.add_argument(
+    parser.add_argument(
         "--seed",
         type=zero_or_more,
         metavar="N",
@@ -241,44 +238,45 @@ def make_parser() -> argparse.ArgumentParser:
         choices=("note", "fail"),
         help="whether a report of Go's race detector or of a sanitizer is only noted (default), or fails its test",
     )
-    how.add_argument("--isolation", choices=MODES, help="the sandbox mode (default: the strongest available)")
-    how.add_argument(
+    sandbox.add_argument(
+        "--isolation", choices=MODES, help="the sandbox mode (default: the strongest available)"
+    )
+    sandbox.add_argument(
         "--no-relay",
         action="store_true",
         help="if this machine cannot run the relay, grade without the tests that inject faults",
     )
-    how.add_argument(
+    sandbox.add_argument(
         "--relay",
         choices=detection.RELAYS,
         default=detection.AUTO,
         help="how the relay isolates servers (default: namespaces where they work, otherwise ptrace)",
     )
-    how.add_argument("--doctor", action="store_true", help="show what this machine supports, and exit")
-    how.add_argument("--allow-ovid", action="store_true", help="let the submission run the ovid program")
-    how.add_argument(
+    parser.add_argument("--doctor", action="store_true", help="show what this machine supports, and exit")
+    sandbox.add_argument("--allow-ovid", action="store_true", help="let the submission run the ovid program")
+    sandbox.add_argument(
         "--show", action="append", default=[], metavar="PATH", help="let the submission read PATH; repeatable"
     )
-    how.add_argument(
+    results.add_argument(
         "--hide-expected", action="store_true", help="omit expected answers from the output and from reports"
     )
-    how.add_argument(
+    results.add_argument(
         "--show-hidden", action="store_true", help="treat hidden tests as visible in all reports and traces"
     )
-    how.add_argument(
+    sandbox.add_argument(
         "--hide",
         action="append",
         default=[],
         metavar="PATH",
         help="hide PATH from the submission; repeatable",
     )
-    how.add_argument(
+    sandbox.add_argument(
         "--env",
         action="append",
         default=[],
         metavar="NAME",
         help="pass this environment variable to the submission; repeatable",
     )
-    limits = parser.add_argument_group("resource limits")
     limits.add_argument(
         "--limit", type=positive, default=120.0, metavar="SECONDS", help="time limit per test (default: 120)"
     )
@@ -320,19 +318,18 @@ def make_parser() -> argparse.ArgumentParser:
     limits.add_argument(
         "--output-limit-mib", type=positive, default=16, metavar="MIB", help="output per test (default: 16)"
     )
-    limits.add_argument("--build-network", action="store_true", help="let the build use the network")
-    limits.add_argument(
+    sandbox.add_argument("--build-network", action="store_true", help="let the build use the network")
+    sandbox.add_argument(
         "--builder",
         choices=["docker", "podman", "none"],
         help="what builds an upload's images, outside the sandbox; with none, the lab's commands replace them",
     )
-    results = parser.add_argument_group("results")
     results.add_argument(
         "--explain-all",
         action="store_true",
         help="explain every failure of a handout (default: only the one to begin with, unless -k selects tests)",
     )
-    results.add_argument(
+    parser.add_argument(
         "--report",
         action="append",
         default=[],
@@ -367,13 +364,13 @@ def make_parser() -> argparse.ArgumentParser:
         metavar="SECONDS",
         help=f"time to shrink a failed generated test (default: {SHRINK_SECONDS:g}; 0 with --repeat or --run-limit)",
     )
-    results.add_argument(
+    hosted.add_argument(
         "--autolab-problem",
         metavar="NAME",
         help="the problem name in an autolab report (default: the lab's name)",
     )
-    results.add_argument("--autograder-zip", metavar="OUT.zip", help="write a Gradescope autograder and exit")
-    results.add_argument(
+    hosted.add_argument("--autograder-zip", metavar="OUT.zip", help="write a Gradescope autograder and exit")
+    hosted.add_argument(
         "--languages",
         metavar="LIST",
         help="what the autograder installs, such as go,java (default: the languages of the lab's starter code)",

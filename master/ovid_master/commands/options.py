@@ -15,6 +15,7 @@ from ovid_master.script import labs
 from ovid_master.system import debug_flags
 from ovid_master.system.calling import called_as
 from ovid_master.system.mounts import Surroundings
+from ovid_master.system.parser import Parser
 from ovid_master.system.text import printable
 from ovid_master.virtual_time.engine import Lent
 
@@ -25,12 +26,21 @@ AUTO = "auto"
 
 def parse_options(words: list[str]) -> argparse.Namespace:
     """The options of a command line. A mistake in it ends the program."""
-    parser = argparse.ArgumentParser(
+    return make_parser().parse_args(words)
+
+
+def make_parser() -> argparse.ArgumentParser:
+    """All options."""
+    parser = Parser(
         prog=PROGRAM,
+        operand="SCRIPT",
         description="Starts a lab's servers, sends them the commands of a script, and prints their answers.",
         epilog="Exit status: 0 success, 1 a problem (explained on standard error), 2 usage error, "
         "128 + n interrupted by signal n.",
     )
+    servers = parser.add_argument_group("running the servers")
+    disks = parser.add_argument_group("power loss")
+    records = parser.add_argument_group("recording a run")
     parser.add_argument(
         "script", nargs="?", metavar="SCRIPT", help="the script file, or - for standard input (default)"
     )
@@ -40,7 +50,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         metavar="CMD",
         help="start each server with CMD <id> <n> <port> (default: ./process)",
     )
-    parser.add_argument(
+    servers.add_argument(
         "--stopall", default="./stopall", metavar="CMD", help="run CMD after the script (default: ./stopall)"
     )
     parser.add_argument(
@@ -57,7 +67,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         choices=(READY_PACE, LAB_PACE),
         help="after a start or crash, wait until the servers are ready (default) or for the lab's full deadline",
     )
-    parser.add_argument(
+    servers.add_argument(
         "--reply-framing",
         choices=(NEWLINE, LENGTH),
         help="answers end in a newline or have a length prefix (default: set by the lab)",
@@ -68,21 +78,21 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         metavar="SECONDS",
         help="time limit for the whole run (default: 120; none when interactive)",
     )
-    parser.add_argument(
+    servers.add_argument(
         "--answer-limit",
         type=positive,
         default=ANSWER_BYTES,
         metavar="BYTES",
         help="an answer is a flood if it is this much longer than eight times the commands so far (default: 64 MiB)",
     )
-    parser.add_argument(
+    servers.add_argument(
         "--isolate",
         default=AUTO,
         choices=(AUTO, *network.LEVELS),
         help="network: route the servers' traffic through the relay; folders: give each a folder of its own; all: "
         "both, as the grader does. The default is all for a script with faults, network for --trace and on a terminal",
     )
-    parser.add_argument(
+    servers.add_argument(
         "--relay",
         default=AUTO,
         choices=(AUTO, trials.NAMESPACES, trials.PTRACE),
@@ -91,7 +101,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_argument("--surroundings", type=Surroundings.from_text, help=argparse.SUPPRESS)
     parser.add_argument("--unattended", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--engine", type=Lent.from_text, help=argparse.SUPPRESS)
-    parser.add_argument(
+    servers.add_argument(
         "--server-folders",
         metavar="DIR",
         help="keep each isolated server's files in DIR/<id>",
@@ -107,21 +117,21 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         metavar="N",
         help="with --virtual-time: decides random numbers and thread scheduling (default: 1)",
     )
-    parser.add_argument(
+    disks.add_argument(
         "--power-loss",
         action="store_true",
         help="with --virtual-time: a server that exits or crashes may lose what it has not synced",
     )
-    parser.add_argument(
+    disks.add_argument(
         "--total-loss", action="store_true", help="with --power-loss: it loses all that it has not synced"
     )
-    parser.add_argument(
+    records.add_argument(
         "--syscall-log",
         action="store_true",
         help="with --virtual-time and --trace: write the servers' system calls to syscalls.log, up to 64 MiB",
     )
     parser.add_argument("--debug", action="store_true", help="show what servers and stopall print")
-    parser.add_argument(
+    records.add_argument(
         "--server-output",
         metavar="DIR",
         help="save the servers' output as DIR/server-<id>-<start>.out and .err",
@@ -131,15 +141,15 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         metavar="DIR",
         help="record a trace of the messages between servers in DIR; view it with `ovid trace html DIR`",
     )
-    parser.add_argument("--record", metavar="FILE", help="write the run's events to FILE as JSON Lines")
-    parser.add_argument(
+    records.add_argument("--record", metavar="FILE", help="write the run's events to FILE as JSON Lines")
+    records.add_argument(
         "--history", action="store_true", help="with --record: add times and all lines to and from servers"
     )
     parser.add_argument(
         "--dry-run", action="store_true", help="check the script for errors without starting servers"
     )
     debug_flags.add_to(parser)
-    return parser.parse_args(words)
+    return parser
 
 
 def positive(text: str) -> float:

@@ -33,7 +33,6 @@ use crate::daemon::spec::HostSpec;
 
 #[derive(Clone, Debug, Default, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command")]
-#[command(next_help_heading = "Cluster")]
 pub struct ServeArgs {
     /// This member's name, which must be unique in the cluster [default: the host name]
     #[arg(long, value_name = "NAME")]
@@ -41,14 +40,6 @@ pub struct ServeArgs {
     /// Join through this member, given as `host` or `host:port`, retrying until it responds; can be repeated
     #[arg(long, value_name = "HOST")]
     join: Vec<String>,
-    /// Be one of this many voters, which replicate the cluster's keys, sessions and locks; use 3 or 5, or 1
-    /// for a single host
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(VOTERS_MAX)))]
-    voters: Option<u8>,
-    /// Whether SIGTERM and SIGINT make this member leave the cluster, which ends its sessions [default: false
-    /// with --voters, otherwise true]
-    #[arg(long, value_name = "BOOL")]
-    leave_on_terminate: Option<bool>,
     /// Discover members on the local network by multicast; they all need the same --key
     #[arg(long)]
     lan: bool,
@@ -56,76 +47,85 @@ pub struct ServeArgs {
     /// member generates one]
     #[arg(long, value_name = "KEY", env = "OVID_GOSSIP_KEY", hide_env_values = true)]
     key: Option<String>,
+    /// Be one of this many voters, which replicate the cluster's keys, sessions and locks; use 3 or 5, or 1
+    /// for a single host
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(VOTERS_MAX)))]
+    voters: Option<u8>,
+    /// A tag that other members can see; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = tag)]
+    tag: Vec<(String, String)>,
+    /// The folder for persistent state [default: ovid-data]
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Like --services, but with Consul's defaults: the datacenter dc1, the domain consul and the gossip port
+    /// 8301; can be repeated
+    #[arg(long, alias = "config-file", value_name = "PATH")]
+    config_dir: Vec<PathBuf>,
+    /// An HTTP address for the web page, `ovid gossip` commands and Consul clients; can be repeated [default:
+    /// 127.0.0.1:8500, and 127.0.0.1:8080 if it is free]
+    #[arg(long, value_name = "ADDRESS")]
+    http: Vec<SocketAddr>,
+    /// The DNS address (UDP and TCP) [default: 127.0.0.1:8600]
+    #[arg(long, value_name = "ADDRESS")]
+    dns: Option<SocketAddr>,
+    /// The token that clients on other hosts need to make changes and to read keys
+    #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this
+    #[arg(short, long, action = clap::ArgAction::Count)]
+    verbose: u8,
     /// The UDP and TCP port for gossip between members [default: 7946]
-    #[arg(long, value_name = "PORT")]
+    #[arg(long, value_name = "PORT", help_heading = "Cluster")]
     port: Option<u16>,
     /// The address to listen on for other members [default: 0.0.0.0]
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", help_heading = "Cluster")]
     bind: Option<IpAddr>,
     /// The address that other members use to reach this one, with a port if that differs from --port
     /// [default: this host's address on the route to --join, on the default route, or on a network interface]
     #[arg(long, value_name = "ADDRESS", value_parser = advertised)]
+    #[arg(help_heading = "Cluster")]
     advertise: Option<Advertised>,
+    /// This member's rack; members of a rack probe each other and send little traffic to other racks
+    #[arg(long, value_name = "NAME", default_value = "")]
+    #[arg(help_heading = "Cluster")]
+    rack: String,
+    /// Whether SIGTERM and SIGINT make this member leave the cluster, which ends its sessions [default: false
+    /// with --voters, otherwise true]
+    #[arg(long, value_name = "BOOL", help_heading = "Cluster")]
+    leave_on_terminate: Option<bool>,
     /// The name of the cluster, which Consul clients see as the datacenter [default: default]
     #[arg(long, value_name = "NAME", value_parser = overlay_name)]
+    #[arg(help_heading = "Cluster")]
     overlay: Option<String>,
-    /// The protocol between members: with `gossiperl`, gossiperl daemons can join and --key is their
-    /// symmetric key
-    #[arg(long, value_name = "PROTOCOL", value_enum, default_value_t)]
-    wire: Wire,
-    /// The secret with which gossiperl daemons authenticate each other [default: gossiperl's default]
-    #[arg(long, value_name = "TEXT")]
-    secret: Option<String>,
     /// Also join another cluster, with its own port and key; can be repeated. Optional settings: join=HOST,
     /// key=KEY, lan, wire=gossiperl, secret=TEXT
     #[arg(long, value_name = "NAME,port=PORT[,...]")]
+    #[arg(help_heading = "Cluster")]
     also: Vec<OverlayOptions>,
-    /// This member's rack; members of a rack probe each other and send little traffic to other racks
-    #[arg(long, value_name = "NAME", default_value = "")]
-    rack: String,
-    /// A tag that other members can see; can be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = tag)]
-    tag: Vec<(String, String)>,
+    /// The protocol between members: with `gossiperl`, gossiperl daemons can join and --key is their
+    /// symmetric key
+    #[arg(long, value_name = "PROTOCOL", value_enum, default_value_t)]
+    #[arg(help_heading = "Cluster")]
+    wire: Wire,
+    /// The secret with which gossiperl daemons authenticate each other [default: gossiperl's default]
+    #[arg(long, value_name = "TEXT", help_heading = "Cluster")]
+    secret: Option<String>,
     /// Run a command on events, as Serf does, for example `member-join,member-failed=notify.sh`; can be
     /// repeated
-    #[arg(long, value_name = "[TYPE=]COMMAND", help_heading = "This host")]
+    #[arg(long, value_name = "[TYPE=]COMMAND")]
+    #[arg(help_heading = "This host")]
     event_handler: Vec<String>,
     /// This host's services, checks and settings: an HCL or JSON file in Consul's format, or a folder of such
     /// files; flags override the settings, and SIGHUP reloads the files; can be repeated
     #[arg(long, value_name = "PATH", help_heading = "This host")]
     services: Vec<PathBuf>,
-    /// Like --services, but with Consul's defaults: the datacenter dc1, the domain consul and the gossip port
-    /// 8301; can be repeated
-    #[arg(long, alias = "config-file", value_name = "PATH", help_heading = "This host")]
-    config_dir: Vec<PathBuf>,
-    /// The folder for persistent state [default: ovid-data]
-    #[arg(long, value_name = "DIR", help_heading = "This host")]
-    data: Option<PathBuf>,
-    /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this
-    #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This host")]
-    verbose: u8,
-    /// An HTTP address for the web page, `ovid gossip` commands and Consul clients; can be repeated [default:
-    /// 127.0.0.1:8500, and 127.0.0.1:8080 if it is free]
-    #[arg(long, value_name = "ADDRESS", help_heading = "Clients")]
-    http: Vec<SocketAddr>,
     /// An address like --http that uses TLS even on loopback, as gossiperl's clients expect; can be repeated
-    #[arg(long, value_name = "ADDRESS", requires = "tls_certificate", help_heading = "Clients")]
+    #[arg(long, value_name = "ADDRESS", requires = "tls_certificate")]
+    #[arg(help_heading = "Clients")]
     https: Vec<SocketAddr>,
-    /// The DNS address (UDP and TCP) [default: 127.0.0.1:8600]
-    #[arg(long, value_name = "ADDRESS", help_heading = "Clients")]
-    dns: Option<SocketAddr>,
     /// The DNS domain for service lookups: `NAME.service.DOMAIN` [default: ovid]
     #[arg(long, value_name = "DOMAIN", help_heading = "Clients")]
     domain: Option<String>,
-    /// The token that clients on other hosts need to make changes and to read keys
-    #[arg(
-        long,
-        value_name = "TOKEN",
-        env = "OVID_GOSSIP_TOKEN",
-        hide_env_values = true,
-        help_heading = "Clients"
-    )]
-    token: Option<String>,
     /// Require the token on loopback too, so that other users of this host cannot read keys or make changes
     #[arg(long, requires = "token", help_heading = "Clients")]
     require_token: bool,
@@ -134,22 +134,27 @@ pub struct ServeArgs {
     #[arg(long, value_name = "URL", help_heading = "Clients")]
     origin: Vec<String>,
     /// Serve TLS with this certificate on --https and on non-loopback --http addresses; requires --tls-key
-    #[arg(long, value_name = "FILE", requires = "tls_key", help_heading = "Clients")]
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    #[arg(help_heading = "Clients")]
     tls_certificate: Option<PathBuf>,
     /// The certificate's private key
-    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Clients")]
+    #[arg(long, value_name = "FILE", requires = "tls_certificate")]
+    #[arg(help_heading = "Clients")]
     tls_key: Option<PathBuf>,
     /// The certificate of the issuing CA [default: the certificate itself]
-    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Clients")]
+    #[arg(long, value_name = "FILE", requires = "tls_certificate")]
+    #[arg(help_heading = "Clients")]
     tls_authority: Option<PathBuf>,
     /// Allow unencrypted HTTP on non-loopback addresses
     #[arg(long, help_heading = "Clients")]
     plain: bool,
     /// The credentials for adding overlays through gossiperl's REST API
-    #[arg(long, value_name = "NAME:PASSWORD", value_parser = user, help_heading = "Clients")]
+    #[arg(long, value_name = "NAME:PASSWORD", value_parser = user)]
+    #[arg(help_heading = "Clients")]
     rest_user: Option<(String, String)>,
     /// The credentials for listing all tokens of gossiperl's REST API
-    #[arg(long, value_name = "NAME:PASSWORD", value_parser = user, help_heading = "Clients")]
+    #[arg(long, value_name = "NAME:PASSWORD", value_parser = user)]
+    #[arg(help_heading = "Clients")]
     superuser: Option<(String, String)>,
     /// Let clients register checks that run commands on this host
     #[arg(long, help_heading = "Clients")]

@@ -36,9 +36,6 @@ pub struct TestArgs {
     /// The number of nodes, which are then named n0, n1, ... [default: 5 nodes, named n1 to n5]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) node_count: Option<u32>,
-    /// The names of the nodes, such as n1,n2,n3
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "node_count")]
-    pub(super) nodes: Vec<String>,
     /// How long clients send requests, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub(super) time_limit: u64,
@@ -52,63 +49,10 @@ pub struct TestArgs {
     /// The mean latency of messages between nodes, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub(super) latency: u64,
-    /// The distribution of latencies
-    #[arg(long, value_name = "NAME", default_value = "constant")]
-    pub(super) latency_dist: Distribution,
-    /// The probability that a message between nodes is lost; does not apply to the final reads
-    #[arg(long, value_name = "PROBABILITY", default_value = "0")]
-    pub(super) loss: Probability,
-    /// The probability that a message between nodes is duplicated; does not apply to the final reads
-    #[arg(long, value_name = "PROBABILITY", default_value = "0")]
-    pub(super) duplicate: Probability,
     /// Faults to inject: partition, kill (nodes restart in the same folder), pause, membership (new nodes
     /// join, others leave permanently)
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
     pub(super) nemesis: Vec<FaultName>,
-    /// The mean time between the start and the end of a fault, in seconds [default: 10, or a fifth of the
-    /// time limit if that is less]
-    #[arg(long, value_name = "SECONDS")]
-    pub(super) nemesis_interval: Option<f64>,
-    /// The recovery time between the end of the faults and the final reads, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
-    pub(super) recovery: u64,
-    /// The topology that the broadcast workload suggests to nodes
-    #[arg(long, value_name = "NAME", default_value = "grid")]
-    pub(super) topology: TopologyName,
-    /// The fraction of requests that must succeed: total, or a number from 0 to 1
-    #[arg(long, value_name = "SHARE")]
-    pub(super) availability: Option<String>,
-    /// The consistency model that transactions must satisfy
-    #[arg(long, alias = "consistency-model", value_name = "MODEL", default_value = "strict-serializable")]
-    pub(super) consistency_models: Model,
-    /// The number of keys in use at a time, for transactions and kafka
-    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).key_count)]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
-    pub(super) key_count: u16,
-    /// The maximum number of steps per transaction
-    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).max_txn_length)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=1000))]
-    pub(super) max_txn_length: u64,
-    /// The number of writes to a key before a new key replaces it, for transactions and kafka
-    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).max_writes_per_key)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-    pub(super) max_writes_per_key: u64,
-    /// The number of steps after which the search for a valid order gives up, for lin-kv (per key) and
-    /// txn-rw-register
-    #[arg(long, value_name = "STEPS", default_value_t = SEARCH_LIMIT)]
-    pub(super) search_limit: u64,
-    /// Whether a report of Go's race detector or of a sanitizer fails the run, or is only noted
-    #[arg(long, value_name = "EFFECT", default_value = "fail")]
-    pub(super) sanitizers: ovid_checkers::sanitizers::Policy,
-    /// Print the standard error of the nodes
-    #[arg(long)]
-    pub(super) log_stderr: bool,
-    /// Print messages as they are sent
-    #[arg(long)]
-    pub(super) log_net_send: bool,
-    /// Print messages as they are received
-    #[arg(long)]
-    pub(super) log_net_recv: bool,
     /// Run the test this many times with consecutive seeds, stopping at the first result that is not valid
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) test_count: u32,
@@ -116,11 +60,82 @@ pub struct TestArgs {
     /// [default: random]
     #[arg(long)]
     pub(super) seed: Option<u64>,
+    /// Print the standard error of the nodes
+    #[arg(long)]
+    pub(super) log_stderr: bool,
+    /// The names of the nodes, such as n1,n2,n3
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "node_count")]
+    #[arg(help_heading = "Network and faults")]
+    pub(super) nodes: Vec<String>,
+    /// The distribution of latencies
+    #[arg(long, value_name = "NAME", default_value = "constant")]
+    #[arg(help_heading = "Network and faults")]
+    pub(super) latency_dist: Distribution,
+    /// The probability that a message between nodes is lost; does not apply to the final reads
+    #[arg(long, value_name = "PROBABILITY", default_value = "0")]
+    #[arg(help_heading = "Network and faults")]
+    pub(super) loss: Probability,
+    /// The probability that a message between nodes is duplicated; does not apply to the final reads
+    #[arg(long, value_name = "PROBABILITY", default_value = "0")]
+    #[arg(help_heading = "Network and faults")]
+    pub(super) duplicate: Probability,
+    /// The mean time between the start and the end of a fault, in seconds [default: 10, or a fifth of the
+    /// time limit if that is less]
+    #[arg(long, value_name = "SECONDS")]
+    #[arg(help_heading = "Network and faults")]
+    pub(super) nemesis_interval: Option<f64>,
+    /// The recovery time between the end of the faults and the final reads, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(help_heading = "Network and faults")]
+    pub(super) recovery: u64,
+    /// The topology that the broadcast workload suggests to nodes
+    #[arg(long, value_name = "NAME", default_value = "grid")]
+    #[arg(help_heading = "Workloads and checkers")]
+    pub(super) topology: TopologyName,
+    /// The fraction of requests that must succeed: total, or a number from 0 to 1
+    #[arg(long, value_name = "SHARE")]
+    #[arg(help_heading = "Workloads and checkers")]
+    pub(super) availability: Option<String>,
+    /// The consistency model that transactions must satisfy
+    #[arg(long, alias = "consistency-model", value_name = "MODEL", default_value = "strict-serializable")]
+    #[arg(help_heading = "Workloads and checkers")]
+    pub(super) consistency_models: Model,
+    /// The number of keys in use at a time, for transactions and kafka
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).key_count)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(help_heading = "Workloads and checkers")]
+    pub(super) key_count: u16,
+    /// The maximum number of steps per transaction
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).max_txn_length)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1000))]
+    #[arg(help_heading = "Workloads and checkers")]
+    pub(super) max_txn_length: u64,
+    /// The number of writes to a key before a new key replaces it, for transactions and kafka
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).max_writes_per_key)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(help_heading = "Workloads and checkers")]
+    pub(super) max_writes_per_key: u64,
+    /// The number of steps after which the search for a valid order gives up, for lin-kv (per key) and
+    /// txn-rw-register
+    #[arg(long, value_name = "STEPS", default_value_t = SEARCH_LIMIT)]
+    #[arg(help_heading = "Workloads and checkers")]
+    pub(super) search_limit: u64,
+    /// Whether a report of Go's race detector or of a sanitizer fails the run, or is only noted
+    #[arg(long, value_name = "EFFECT", default_value = "fail")]
+    #[arg(help_heading = "Workloads and checkers")]
+    pub(super) sanitizers: ovid_checkers::sanitizers::Policy,
+    /// Print messages as they are sent
+    #[arg(long, help_heading = "Output")]
+    pub(super) log_net_send: bool,
+    /// Print messages as they are received
+    #[arg(long, help_heading = "Output")]
+    pub(super) log_net_recv: bool,
     /// The folder for results
     #[arg(long, value_name = "DIR", default_value = "store")]
+    #[arg(help_heading = "Output")]
     pub(super) store: PathBuf,
     /// Do not record messages
-    #[arg(long)]
+    #[arg(long, help_heading = "Output")]
     pub(super) no_trace: bool,
     /// For the grader: write the nodes' logs to this folder, and print the result as JSON instead of writing
     /// result files
@@ -140,7 +155,7 @@ pub struct TestArgs {
 pub(super) struct VirtualTimeArgs {
     /// Run the nodes in virtual time: waiting costs nothing, and a seed repeats a run message for message.
     /// Needs Linux
-    #[arg(long)]
+    #[arg(long, help_heading = None)]
     pub(super) virtual_time: bool,
     /// The number of runs at a time [default: the number of CPUs]
     #[arg(long, value_name = "COUNT", requires = "virtual_time")]

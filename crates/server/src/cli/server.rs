@@ -60,40 +60,6 @@ pub struct ServerArgs {
     /// How replies to a master are delimited
     #[arg(long, value_enum, default_value_t = Framing::Newline)]
     reply_framing: Framing,
-    /// The interval between heartbeats, in milliseconds; doubled while other traffic flows
-    #[arg(long, default_value_t = 240, value_name = "MS", value_parser = clap::value_parser!(u64).range(10..=240))]
-    heartbeat_ms: u64,
-    /// The time without traffic after which a server is suspected to have failed, in milliseconds
-    #[arg(long, default_value_t = 800, value_name = "MS", value_parser = clap::value_parser!(u64).range(20..=3_600_000))]
-    silence_ms_max: u64,
-    /// The maximum length of a line, in bytes
-    #[arg(long, default_value_t = 1 << 20, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(LINE_BYTES_MIN..=1 << 30))]
-    line_bytes_max: u64,
-    /// The maximum size of the message log, in bytes
-    #[arg(long, default_value_t = 1 << 30, value_name = "BYTES")]
-    log_bytes_max: u64,
-    /// The maximum size of the send queue to one server, in bytes; a link whose queue is full is closed
-    #[arg(long, default_value_t = 64 << 20, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(8 << 20..))]
-    queue_bytes_max: u64,
-    /// The maximum number of connected masters
-    #[arg(long, default_value_t = 256, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=65_536))]
-    masters_max: u64,
-    /// Connect to a few servers instead of all and forward messages between them, for grids of hundreds of
-    /// servers
-    #[arg(long)]
-    overlay: bool,
-    /// With --overlay: a server to join through; can be repeated [default: the other servers of the grid,
-    /// from 0 on]
-    #[arg(long = "join", value_name = "HOST:PORT", requires = "overlay", value_parser = parse_address)]
-    contacts: Vec<SocketAddr>,
-    /// With --overlay: the address that other servers use to reach this one, if it differs from --bind
-    #[arg(long, value_name = "HOST[:PORT]", requires = "overlay", value_parser = parse_host)]
-    advertise: Option<(IpAddr, Option<u16>)>,
-    #[command(flatten)]
-    options: OverlayOptions,
-    /// With --overlay: the protocol between servers
-    #[arg(long, value_enum, default_value = "own", requires = "overlay")]
-    wire: Wire,
     /// Write a trace to DIR/server-ID-PID.jsonl, for `ovid trace`
     #[arg(long, value_name = "DIR", env = "OVID_TRACE_DIR")]
     trace_dir: Option<PathBuf>,
@@ -101,6 +67,49 @@ pub struct ServerArgs {
     /// for bytes; `RUST_LOG` overrides this
     #[arg(short, long, action = clap::ArgAction::Count)]
     verbose: u8,
+    /// The interval between heartbeats, in milliseconds; doubled while other traffic flows
+    #[arg(long, default_value_t = 240, value_name = "MS", value_parser = clap::value_parser!(u64).range(10..=240))]
+    #[arg(help_heading = "Timeouts and limits")]
+    heartbeat_ms: u64,
+    /// The time without traffic after which a server is suspected to have failed, in milliseconds
+    #[arg(long, default_value_t = 800, value_name = "MS", value_parser = clap::value_parser!(u64).range(20..=3_600_000))]
+    #[arg(help_heading = "Timeouts and limits")]
+    silence_ms_max: u64,
+    /// The maximum length of a line, in bytes
+    #[arg(long, default_value_t = 1 << 20, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(LINE_BYTES_MIN..=1 << 30))]
+    #[arg(help_heading = "Timeouts and limits")]
+    line_bytes_max: u64,
+    /// The maximum size of the message log, in bytes
+    #[arg(long, default_value_t = 1 << 30, value_name = "BYTES")]
+    #[arg(help_heading = "Timeouts and limits")]
+    log_bytes_max: u64,
+    /// The maximum size of the send queue to one server, in bytes; a link whose queue is full is closed
+    #[arg(long, default_value_t = 64 << 20, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(8 << 20..))]
+    #[arg(help_heading = "Timeouts and limits")]
+    queue_bytes_max: u64,
+    /// The maximum number of connected masters
+    #[arg(long, default_value_t = 256, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=65_536))]
+    #[arg(help_heading = "Timeouts and limits")]
+    masters_max: u64,
+    /// Connect to a few servers instead of all and forward messages between them, for grids of hundreds of
+    /// servers
+    #[arg(long, help_heading = "Overlay")]
+    overlay: bool,
+    /// With --overlay: a server to join through; can be repeated [default: the other servers of the grid,
+    /// from 0 on]
+    #[arg(long = "join", value_name = "HOST:PORT", requires = "overlay", value_parser = parse_address)]
+    #[arg(help_heading = "Overlay")]
+    contacts: Vec<SocketAddr>,
+    /// With --overlay: the address that other servers use to reach this one, if it differs from --bind
+    #[arg(long, value_name = "HOST[:PORT]", requires = "overlay", value_parser = parse_host)]
+    #[arg(help_heading = "Overlay")]
+    advertise: Option<(IpAddr, Option<u16>)>,
+    /// With --overlay: the protocol between servers
+    #[arg(long, value_enum, default_value = "own", requires = "overlay")]
+    #[arg(help_heading = "Overlay")]
+    wire: Wire,
+    #[command(flatten)]
+    options: OverlayOptions,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

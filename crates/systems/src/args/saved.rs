@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Saved failures")]
 pub(crate) struct SavedArgs {
     /// What a search does with the folder ovid-regressions beside FILE [default: on, but a failure that is
     /// saved without this flag is provisional]

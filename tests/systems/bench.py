@@ -2,7 +2,7 @@
 """Measures the CPU time of etcd, ZooKeeper and the labs in virtual time, against real time or another ovid.
 
 The CPU time is that of the whole machine, which must be idle: the kernel does not add all traced processes to
-their parents' times. docs/results/systems.md and search.md have the results.
+their parents' times. docs/results/costs.md and search.md have the results.
 """
 
 from __future__ import annotations

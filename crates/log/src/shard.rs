@@ -17,6 +17,9 @@
 //! 4. When all receipts have arrived, the old shard commits a record that deletes the batch and freezes the
 //!    next one.
 //!
+//! Each shard keeps its own log files, so that it can be inspected, moved and repaired separately. In an
+//! experiment, one write-ahead log for all shards of a box raised throughput by only about an eighth.
+//!
 //! **Invariants.**
 //! - Whether to serve a request is decided when its record is applied, so all members make the same decision.
 //! - A shard redirects to a key's new owner only after the key has been committed there. Fronts route to the

@@ -1,6 +1,6 @@
 """Adds the verdict to the master's trace: a `failed:` note, and an `evidence:` note for each event that shows it.
 
-The page opens on these notes. docs/build/traces.md describes them.
+The page opens on these notes. docs/build/trace-format.md describes them.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Labs whose tests are runs of `ovid test`: a folder with a `system.toml`, such as labs/shards.
 
-docs/lab/suites.md describes the folder and its optional `lab.json`.
+docs/lab/suite-reference.md describes the folder and its optional `lab.json`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Labs as data: reads `lab.json`, the description of a lab, and names each mistake in it with its line.
 
-docs/lab/own.md explains every entry. `lab_run` carries out what is described here.
+docs/lab/lab-reference.md explains every entry. `lab_run` carries out what is described here.
 """
 
 from __future__ import annotations

@@ -23,8 +23,8 @@ impl Engine {
     /// Saves the programs, the network, and the hosts' files.
     /// The record is left out. The run is not affected, even if this fails.
     ///
-    /// A snapshot may have 4 GiB of memory and 1 GiB of changed files. docs/build/systems.md lists the few
-    /// states that are refused.
+    /// A snapshot may have 4 GiB of memory and 1 GiB of changed files. A few states are refused, such as a
+    /// Unix socket or a named pipe outside its host's folders, or a lease on a file.
     pub fn save(&mut self) -> io::Result<Snapshot> {
         let (mut disk_room, memory_room) = (DISK_BYTES_MAX, Cell::new(MEMORY_BYTES_MAX));
         let copy = self.duplicate(Purpose::Saving(&memory_room), |files| files.save(&mut disk_room));

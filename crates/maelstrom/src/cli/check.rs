@@ -92,7 +92,7 @@ impl CheckArgs {
     }
 }
 
-/// The format is documented in `docs/lab/glomers.md`.
+/// The format is documented in `docs/lab/maelstrom.md`.
 fn as_json(verdict: &Verdict, history: &History, notes: &[String]) -> Value {
     let operation = |&index: &usize| {
         let call = &history.operations[index].call;

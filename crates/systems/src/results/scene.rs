@@ -31,7 +31,7 @@ struct Mark {
 }
 
 impl Scene<'_> {
-    /// Adds the notes `evidence:`, `failed:` and `retried:`, which docs/build/traces.md describes.
+    /// Adds the notes `evidence:`, `failed:` and `retried:`, which docs/build/trace-format.md describes.
     pub(super) fn mark(&mut self, report: &Report, explanation: &str) {
         if report.validity == Validity::Valid {
             if let Some(mark) = self.signs.retry.as_ref().and_then(|sign| self.locate(sign)) {

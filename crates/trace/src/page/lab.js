@@ -1,5 +1,5 @@
 // Support for traces written by a lab's test driver, the master. Such traces have a row for the master,
-// and notes whose first word is a topic (docs/build/traces.md).
+// and notes whose first word is a topic (docs/build/trace-format.md).
 
 const TOPICS = {
   stderr: { headline: "prints" },

@@ -1,4 +1,4 @@
-// The command that repeats a run in virtual time and stops it at an event (docs/build/traces.md).
+// The command that repeats a run in virtual time and stops it at an event (docs/build/debugging.md).
 
 /** The events that a program causes in one of its steps. All others happen between steps. */
 const OWN_ACTIONS = ["send", "answer", "note", "crash", "stop"];

@@ -10,6 +10,8 @@
 //! As in Lifeguard, a member that is itself slow waits longer before it suspects others (Dadgar, Phillips and
 //! Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection", DSN-W 2018).
 //! [`LocalHealth`] is Lifeguard's local health score.
+//!
+//! The `foca` crate is not used because, like SWIM, it picks its targets at random.
 
 use std::time::Duration;
 

@@ -286,7 +286,7 @@ servers: $(build)
 compose: private inputs = $(tester) tests/systems/compose tests/python
 compose: $(build)
 	tests/systems/compose/debian_images.py
-	tests/systems/compose/with-docker tests/systems/compose/compare.py $(ovid) --seeds $(call size,2,12)
+	tests/systems/compose/with-docker tests/systems/compose/compare.py $(ovid) --seeds $(call size,3,12)
 	# The tests of the stand-in for `docker` expect these answers.
 	tests/systems/compose/with-docker tests/python/programs/docker_session.sh debian-redis
 slurm: private inputs = $(tester) .ci/slurm tests/python

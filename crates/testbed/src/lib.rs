@@ -1,6 +1,6 @@
 //! Test and benchmark infrastructure shared by all systems: process groups and statistics
 //! ([`bench`](mod@bench)), fault injection into real servers ([`chaos`]) and simulation of whole servers
-//! ([`sim`]). [`cli`] has the commands for these tools, and [`pages`] serves their local web pages.
+//! ([`sim`]). [`cli`] has the commands for these tools.
 
 #[cfg(feature = "full")]
 pub mod bench;

@@ -11,6 +11,7 @@ import sys
 
 libc = ctypes.CDLL(None, use_errno=True)
 FLAGS = [os.O_CREAT] * 4 + [os.O_EXCL, os.O_TRUNC, os.O_APPEND, os.O_NOFOLLOW, os.O_PATH, os.O_DSYNC]
+INVALID_RENAME_FLAGS = 3  # RENAME_NOREPLACE | RENAME_EXCHANGE
 MODES = [0o777] * 4 + [0o755, 0o700, 0o644, 0o500, 0o300, 0o1777, 0]
 OFFSETS = [0, 1, 100, 4095, 4096, 9000]
 LONG_AGO = 10**18
@@ -114,7 +115,7 @@ class Calls:
                 (os.rmdir, path),
                 *[(os.unlink, path)] * 2,
                 *[(os.rename, path, self.path())] * 2,
-                (self.rename2, path, self.path(), pick([1, 2, 2, 3])),
+                (self.rename2, path, self.path(), pick([1, 2, 2, INVALID_RENAME_FLAGS])),
                 (self.hard_link, path, self.path()),
                 (self.link_open, file, path),
                 (os.symlink, inner, path),
@@ -163,7 +164,7 @@ def run(seed):
             result = errno.errorcode[error.errno]
         # If one path also contains the other, Linux 6.18 reports the slash, and later versions the paths.
         is_nested = function.__name__.startswith("rename") and result in ("ENOTEMPTY", "EINVAL")
-        if is_nested and has_stray_slash(*arguments[:2]):
+        if is_nested and arguments[2:] != [INVALID_RENAME_FLAGS] and has_stray_slash(*arguments[:2]):
             result = "ENOTDIR"
         print(f"{seed}: {function.__name__}", *(repr(it)[:30] for it in arguments), "->", result)
     os.fchdir(top)

@@ -30,7 +30,7 @@ const HTTP_CONSUL: SocketAddr = SocketAddr::new(HTTP.ip(), 8500);
 pub enum GossipCommand {
     /// Run the gossip daemon on this host
     ///
-    /// Without --join, it starts a new cluster, and prints the command with which other hosts join.
+    /// The first daemon starts the cluster, and prints the command with which other hosts join.
     #[command(alias = "agent")]
     Serve(Box<serve::ServeArgs>),
     /// List the members of the cluster

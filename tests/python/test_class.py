@@ -283,7 +283,7 @@ class Reruns(WithClass):
         record = {"format": 1, "lab": "paxos", "setup_hash": "", "submission_hash": "", "outcomes": {}}
         for text, error in (
             (json.dumps(record), "results of the lab paxos"),
-            (json.dumps({**record, "format": 4}), "later version"),
+            (json.dumps({**record, "format": 5}), "later version"),
             ("{", "damaged"),
         ):
             (self.out / "records" / "bob.json").write_text(text)

@@ -110,7 +110,7 @@ class Graders:
                 hash_test(case), test["verdict"], test["seconds"], clean("\n".join(texts)), _flakiness(test)
             )
             outcome.checks, outcome.conditions = checks, {**self.conditions, **report["conditions"]}
-            outcome.credit = test.get("credit", 0.0)
+            outcome.credit, outcome.extra = test.get("credit", 0.0), test.get("extra", 0.0)
             outcome.passed_on_linux = any(each["kind"] == PASSED_ON_LINUX for each in test["findings"])
             if test["failed_run"]:
                 outcome.failed_run = replace(

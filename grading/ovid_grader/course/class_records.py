@@ -5,7 +5,8 @@ where nothing is ever changed. A verdict counts while the hashes of its submissi
 setup only tells a rerun what to grade again. Points are not stored, so changing them needs no regrading.
 
 Format 1, which ovid 0.2.0 and 0.3.0 wrote, lacks the fields that say how a verdict was reached. Only a record
-that needs `credit` or `passed_on_linux` has format 3, which adds these fields.
+that needs `credit` or `passed_on_linux` has format 3, which adds these fields. Only a record with extra credit or a
+deduction has format 4, which adds `extra`, and in which `credit` can be negative or above 1.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.report.report_files import write_whole
 
-FORMAT, FORMAT_OF_SUITES = 2, 3
+FORMAT, FORMAT_OF_SUITES, FORMAT_OF_EXTRA_CREDIT = 2, 3, 4
 # Among the conditions of an outcome whose lab has learned its tests from a run.
 LISTED = {"the list of tests": "from a run"}
 FOLDER, EARLIER = "records", "earlier"
@@ -73,8 +74,9 @@ class Outcome:
     failed_run: ReplayFile | None = None
     is_carried: bool = False  # whether its setup differs from that of its record
     code: str = ""  # if it is carried, the `Setup.code` that gave it; format 1 has none
-    credit: float = 0.0  # the part of its points that a wrong test earns
+    credit: float = 0.0  # see `Case.score`
     passed_on_linux: bool = False  # although it is wrong
+    extra: float = 0.0  # see `Case.score`
 
     @staticmethod
     def from_json(values: dict[str, Any]) -> Outcome:
@@ -104,8 +106,8 @@ class Outcome:
         return self.verdict == CORRECT
 
     def score(self, case: Case) -> float:
-        """The points that it earns."""
-        return case.points if self.is_correct else case.points * self.credit
+        """The points that it earns. With extra credit they exceed the test's, and a deduction is negative."""
+        return case.score(self.is_correct, self.credit, self.extra)
 
 
 @dataclass
@@ -146,6 +148,10 @@ class Record:
     def to_json(self) -> dict[str, Any]:
         """In the earliest format that can hold it."""
         values = asdict(self)
+        if any(outcome.extra or not 0 <= outcome.credit <= 1 for outcome in self.outcomes.values()):
+            return {"format": FORMAT_OF_EXTRA_CREDIT, **values}
+        for outcome in values["outcomes"].values():
+            del outcome["extra"]
         if any(outcome.credit or outcome.passed_on_linux for outcome in self.outcomes.values()):
             return {"format": FORMAT_OF_SUITES, **values}
         for outcome in values["outcomes"].values():
@@ -206,7 +212,7 @@ class Records:
         try:
             with open(path, encoding="utf-8") as file:
                 values = json.load(file)
-            if values.pop("format") not in (1, FORMAT, FORMAT_OF_SUITES):
+            if values.pop("format") not in (1, FORMAT, FORMAT_OF_SUITES, FORMAT_OF_EXTRA_CREDIT):
                 raise UsageError(
                     f"{path} was written by a later version of ovid; upgrade, or use another folder"
                 )

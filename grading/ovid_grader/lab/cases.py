@@ -44,6 +44,14 @@ class Case:
         """Whether students must not learn this test's name, script or expected output."""
         return self.visibility != "visible"
 
+    def score(self, is_correct: bool, credit: float, extra: float) -> float:
+        """The points of a verdict. They can exceed the test's own, or be negative.
+
+        `credit` is the score that the suite has given, as a part of its maximum, so it follows a change of `points`.
+        If that maximum is 0, the score is `extra`, which counts unless the teacher gives the test points.
+        """
+        return self.points * (max(1.0, credit) if is_correct else credit) if self.points else extra
+
     @property
     def wants_real_time(self) -> bool:
         """Whether the test looks for a mistake that virtual time hides."""

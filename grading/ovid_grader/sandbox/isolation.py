@@ -41,6 +41,25 @@ class Isolation:
         """Whether tracing gives the submission what namespaces would: its own files, network and processes."""
         return self.mode == "processes" and self.relay == PTRACE
 
+    @property
+    def why_unsafe(self) -> str | None:
+        """Why a submission could read and forge results here, if nothing keeps it from the grader's files."""
+        if self.mode == "none":
+            return "--isolation none runs submissions with all your rights"
+        if self.mode == "namespaces" or self.uid is not None:
+            return None
+        if sys.platform != "linux":
+            return "submissions run with all your rights, because the sandbox needs Linux"
+        # Landlock does not bind root, who can for example load a kernel module.
+        if os.geteuid() == 0:
+            return f"there are no namespaces, and {self.why_not or 'no user id is free, so submissions run as root'}"
+        if self.has_landlock():
+            return None
+        return (
+            "submissions run with all your rights, because there are no namespaces, the kernel has no Landlock "
+            "(Linux 5.19), and only root can give them a user of their own"
+        )
+
     def release(self) -> None:
         """Give the identity back."""
         while self.locks:

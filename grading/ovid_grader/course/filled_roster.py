@@ -59,7 +59,7 @@ class Target:
         for row in rows:
             if row.score is None:
                 continue
-            score = self._scaled(row.score)
+            score = self.scaled(row.score)
             text = score_text(score).replace(".", decimal_mark)
             for line in row.student.roster_lines:
                 before = old[line].casefold()
@@ -75,7 +75,8 @@ class Target:
                         )
         return roster.sheet.filled(index, cells), conflicts
 
-    def _scaled(self, score: float) -> float:
+    def scaled(self, score: float) -> float:
+        """The value that the gradebook gets for a score in the lab's points."""
         maximum = self.column.maximum
         if not maximum or not self.points:
             return round(score, 2)

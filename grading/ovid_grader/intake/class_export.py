@@ -14,7 +14,15 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from ovid_grader.intake import archives, class_roster, export_formats, named_groups, roster_file, scripts
+from ovid_grader.intake import (
+    archives,
+    class_roster,
+    export_formats,
+    group_uploads,
+    named_groups,
+    roster_file,
+    scripts,
+)
 from ovid_grader.intake.archives import Member, Unusable
 from ovid_grader.intake.export_formats import Listing
 from ovid_grader.intake.roster_file import Roster
@@ -30,6 +38,11 @@ EXPORT_FILES_MAX = 1_000_000
 BLOCK_BYTES = 4096
 MORE_SPACE = "free some space, or set TMPDIR to a folder on a larger disk"
 COMMIT_TIMES = "the submission times in this export are commit dates, which students can set to any time"
+# "Red Panda_7_assignsubmission_file" is the folder of participant 7 or of group 7, and nothing says which.
+NO_WORKSHEET = (
+    "Moodle's export does not say whether its numbers are those of students or of groups, so an import could "
+    "give grades to the wrong students. Download the assignment's grading worksheet, and pass it with --roster"
+)
 # A folder with one of these files is a submission.
 SUBMISSION_FILES = {*scripts.SCRIPTS, "node", "server", "client"}
 
@@ -43,6 +56,7 @@ class Export:
     unassigned: list[tuple[str, str]]  # the files that belong to no student, each with the cause
     roster: Roster | None = None  # the teacher's file, in which the scores are filled in
     has_commit_times: bool = False  # whether the submission times are commit dates, which students can set
+    why_no_gradebook: str = ""  # with the remedy; empty if a gradebook may be written
 
 
 def read(
@@ -90,9 +104,11 @@ def read(
             raise UsageError(f"{path}: {count} students are named {key}; does it mix several assignments?")
     unassigned = sorted((printable(name), cause) for name, cause in listing.unassigned)
     students = sorted(map(_printable, students), key=lambda student: student.key)
+    students = group_uploads.with_warnings(students)
     # Classroom 50 records the committer date of the graded commit.
     has_commit_times = system == GITHUB and rows is not None and "datetime" in rows.entries[0].cells
-    return Export(system, students, unassigned, given, has_commit_times)
+    why_no_gradebook = NO_WORKSHEET if system == MOODLE and given is None else ""
+    return Export(system, students, unassigned, given, has_commit_times, why_no_gradebook)
 
 
 def check_not_full(error: Exception, work: str) -> None:
@@ -119,7 +135,9 @@ def _printable(student: Student) -> Student:
         replace(each, label=printable(each.label), notes=[*map(printable, each.notes)])
         for each in student.attempts
     ]
-    return replace(student, name=printable(student.name), ids=ids, attempts=attempts)
+    return replace(
+        student, name=printable(student.name), ids=ids, attempts=attempts, group=printable(student.group)
+    )
 
 
 def _is_wrapper(names: set[str], inner_files: set[str]) -> bool:

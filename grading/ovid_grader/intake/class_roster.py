@@ -6,7 +6,7 @@ A submission goes to a row only if no other row fits it equally well. Otherwise 
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
@@ -31,6 +31,8 @@ KEPT = {
     BLACKBOARD: ("Username",),
 }
 CANVAS_TEST_STUDENT = ["student", "test"]
+# A roster's column `group` may also hold tutorial sections, whose members all hand in their own work.
+GROUP_UPLOADS_MAX = 5
 
 
 def apply(roster: Roster, submitters: list[Student], system: str) -> list[Student]:
@@ -47,13 +49,14 @@ def apply(roster: Roster, submitters: list[Student], system: str) -> list[Studen
         raise UsageError(
             f"{roster.path}: none of its students is in the export; is it from another course or assignment?{hint}"
         )
-    joined = []
+    joined, groups = [], _group_names(entries, owners)
     for index, entry in enumerate(entries):
         is_test_student = (
             roster.system == CANVAS and sorted(students.words(entry.name())) == CANVAS_TEST_STUDENT
         )
         if index in claims or not is_test_student:
-            joined.append(_student(roster, entry, owners.get(index), claims.get(index, []), system))
+            student = _student(roster, entry, owners.get(index), claims.get(index, []), system)
+            joined.append(replace(student, group=groups[index]))
     matched = {student.key for student in owners.values()}
     may_have_groups = roster.is_translated or any(entry.group or "group" in entry.cells for entry in entries)
     for student in submitters:
@@ -64,6 +67,26 @@ def apply(roster: Roster, submitters: list[Student], system: str) -> list[Studen
             ids = {} if may_have_groups else student.ids
             joined.append(Student(student.key, student.name, ids, attempts, roster.system))
     return joined
+
+
+def _group_names(entries: list[Entry], owners: dict[int, Student]) -> list[str]:
+    """For each entry, the group that --groups, the export or the roster gives it, in one spelling."""
+    listed = [entry.get("group", "group name") for entry in entries]
+    uploads = {(students.squeezed(listed[index]), owner.key) for index, owner in owners.items()}
+    counts = Counter(group for group, _ in uploads if group)
+    has_sections = max(counts.values(), default=0) > GROUP_UPLOADS_MAX
+    sharers = Counter(owner.key for owner in owners.values())
+    spellings: dict[str, str] = {}
+    names = []
+    for index, entry in enumerate(entries):
+        owner = owners.get(index, Student("", ""))
+        # Classroom 50 names no groups, but lists one repository for all members.
+        shared = owner.name if sharers[owner.key] > 1 else ""
+        name = entry.group or owner.group or ("" if has_sections else listed[index]) or shared
+        # A spreadsheet has a dash for "none".
+        spelling = spellings.setdefault(students.squeezed(name), name)
+        names.append(spelling if students.squeezed(name) else shared)
+    return names
 
 
 def _without_repeats(entries: list[Entry]) -> list[Entry]:
@@ -94,9 +117,10 @@ def _claims(
         fitting = ({index for text in texts for index in tier.get(text, [])} for tier in tiers)
         found = next(filter(None, fitting), set())
         members = groups.get(students.slug(student.name), []) or groups.get(student.attempts[-1].label, [])
-        if system == MOODLE and (groups or named or is_translated):
+        if system == MOODLE:
             # A group's folder ends in the group's number, which may also be some participant's.
-            found = {index for index in found if _is_named(entries[index], student.name)}
+            is_strict = bool(groups or named or is_translated)
+            found = {index for index in found if _is_named(entries[index], student.name, is_strict)}
         team = named.get(students.squeezed(student.name), [])
         for index in members or (found if len(found) == 1 else []):
             claims[index].append(student)
@@ -135,10 +159,12 @@ def _name(name: str) -> str:
     return " ".join(sorted(students.words(name)))
 
 
-def _is_named(entry: Entry, name: str) -> bool:
-    """Moodle drops the slashes in a name. With anonymous marking, the name is its word for a participant."""
+def _is_named(entry: Entry, name: str, is_strict: bool) -> bool:
+    """Whether `name` has all words of the entry's name, or one of them unless `is_strict`."""
+    # Moodle drops the slashes in a name. With anonymous marking, the name is its word for a participant.
     own = entry.name() or entry.get("identifier").rstrip("0123456789")
-    return set(students.words(own.replace("/", ""))) <= set(students.words(name))
+    found = [word in students.words(name) for word in students.words(own.replace("/", ""))]
+    return all(found) if is_strict else any(found) or not entry.name()
 
 
 def _groups(entry: Entry) -> set[str]:
@@ -192,7 +218,7 @@ def _student(
     key = owner.key if owner and not is_group else _key(roster.system, name, ids)
     extension, warning = moodle_worksheet.extension(entry.cells) if roster.system == MOODLE else (None, "")
     if attempts and warning:
-        attempts[-1] = replace(attempts[-1], warnings=[*attempts[-1].warnings, warning])
+        attempts[-1] = attempts[-1].with_warning(warning)
     return Student(key, name, ids, attempts, roster.system, entry.lines, extension)
 
 

@@ -283,7 +283,12 @@ def _gradescope(listing: Listing) -> list[Student]:
             student.attempts.append(Attempt(name, paths, submission.created_at, notes=notes, problem=problem))
     for student in found.values():
         _order_by_time(student.attempts)
-    return list(found.values())
+    # A student who has also submitted alone stays in the group of the last joint submission.
+    joint = {name for name, submission in metadata.items() if len(submission.submitters) > 1}
+    return [
+        replace(student, group=next((it.label for it in reversed(student.attempts) if it.label in joint), ""))
+        for student in found.values()
+    ]
 
 
 def _order_by_time(attempts: list[Attempt]) -> None:

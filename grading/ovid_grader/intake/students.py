@@ -30,9 +30,13 @@ class Attempt:
     warnings: list[str] = field(default_factory=list)  # only for the teacher, whereas students see the notes
     is_unmatched: bool = False  # whether the gradebook's import may not find the student
 
+    def with_warning(self, warning: str) -> Attempt:
+        """This attempt, as one that needs the teacher's attention."""
+        return replace(self, warnings=[*self.warnings, warning])
+
     def unmatched(self, warning: str) -> Attempt:
         """This attempt, marked as one whose score may not reach its student."""
-        return replace(self, warnings=[*self.warnings, warning], is_unmatched=True)
+        return replace(self.with_warning(warning), is_unmatched=True)
 
 
 @dataclass(frozen=True)
@@ -46,6 +50,9 @@ class Student:
     gradebook: str = PLAIN  # the system that will import the grade
     roster_lines: tuple[int, ...] = ()
     extension: datetime | None = None  # the last second that is on time, if the roster has one
+    group: str = (
+        ""  # the same text for all who hand in their work together; empty for a student who works alone
+    )
 
 
 def key_with_id(name: str, number: str) -> str:

@@ -301,6 +301,10 @@ impl Agent for AnyAgent {
         self.agent.vitals(vitals);
     }
 
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        self.agent.set_process_vitals(vitals);
+    }
+
     fn halted(&self) -> Option<&str> {
         self.agent.halted()
     }

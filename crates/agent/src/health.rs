@@ -32,7 +32,7 @@ pub enum ProblemKind {
     Writes,
     /// A voter does not count towards the quorum.
     Voter,
-    /// A disk is full.
+    /// A disk is full or hangs.
     Disk,
     /// Replicas have different data.
     Divergence,

@@ -217,7 +217,8 @@ pub trait Agent {
     #[doc(hidden)]
     fn vitals(&self, _vitals: &mut Vitals) {}
 
-    /// Gives a daemon, which serves its own status, the vitals of its whole process, once per second.
+    /// Gives the agent the vitals of its whole process, once per second. A daemon serves them as its own
+    /// status, and a store fits its quota to the memory.
     #[doc(hidden)]
     fn set_process_vitals(&mut self, _vitals: &Vitals) {}
 

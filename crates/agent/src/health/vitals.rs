@@ -17,6 +17,9 @@ pub struct Vitals {
     limits: Vec<Limit>,
     certificates: Vec<Certificate>,
     turns: Vec<Turn>,
+    /// The memory that each agent with a log can count on, in bytes, if the host knows its machine's.
+    #[doc(hidden)]
+    pub memory_share: Option<u64>,
 }
 
 /// The longest turn of the event loop within a period.

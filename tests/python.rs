@@ -29,7 +29,9 @@ macro_rules! files {
 files! {
     test_aliases
     test_class_export
+    test_class_extensions
     test_class_files
+    test_class_imports
     test_class_rosters
     test_dry_run
     test_gradebook

@@ -169,10 +169,10 @@ class MessyExport(WithClass):
         self.run_class(
             "--roster", built.roster, "--column=new", "--jobs=8", "--deadline=2026-10-05", "--late-penalty=25"
         )
-        with open(self.out / "gradebook.csv", encoding="utf-16", newline="") as file:
-            scores = {row["Username"]: row["chatroom"] for row in csv.DictReader(file, delimiter="\t")}
+        with open(self.out / "gradebook.csv", encoding="utf-8-sig", newline="") as file:
+            scores = {row["Username"]: row["chatroom"] for row in csv.DictReader(file)}
         expected = {person.login: "0.75" if person.is_late else "1" for person in built.people}
-        self.assertEqual(scores, {**expected, class_support.ABSENT.login: ""})
+        self.assertEqual(scores, expected)
         self.assertEqual(len(list((self.out / "feedback").iterdir())), count + 1)
 
 

@@ -11,6 +11,7 @@ import time
 import unittest
 import zipfile
 from pathlib import Path
+from types import MappingProxyType
 from unittest import mock
 
 import packages  # noqa: F401
@@ -31,6 +32,15 @@ CANVAS_ROSTER = """Student,ID,SIS User ID,SIS Login ID,Section,Essay (76),chatro
 "Sample, Bob",12,0012,bob,A,7.00,{},80
 "Excused, Cy",13,0013,cy,A,,EX,70
 "Absent, Di",14,0014,di,A,,85.00,85
+"""
+CANVAS_IMPORT = """\ufeffStudent,ID,SIS User ID,SIS Login ID,Section,"{}"
+Points Possible,,,,,{}
+"Example, Adá",11,0011,ada,A,{}
+"Sample, Bob",12,0012,bob,A,{}
+"""
+MOODLE_IMPORT = """Identifier,Full name,Grade,"Last modified (grade)"
+Participant 11,Ada Example,{},
+Participant 12,Bob Sample,{},
 """
 MOODLE = {
     **under("Ada Example_11_assignsubmission_file/", RIGHT),
@@ -94,7 +104,12 @@ class WithTeacher(WithFolder):
 
 
 class Filling(WithTeacher):
-    def test_only_the_new_scores_change_however_the_roster_was_saved(self):
+    def test_only_the_scores_change_in_a_teachers_own_table_however_it_was_saved(self):
+        table = (
+            'Name,Login,Essay,chatroom,Sum\n"Example, Adá",ada,=1+1,{},9.50\nBob,bob,7.00,{},8\nCy,cy,,EX,7\n'
+        )
+        files = {**under("ada/", RIGHT), **under("bob/", HALF)}
+
         def tabs(text):
             return text.replace(",", "\t").replace("\t ", ", ")
 
@@ -110,26 +125,25 @@ class Filling(WithTeacher):
             "on an old Mac": lambda text: text.rstrip().replace("\n", "\r").encode("mac-roman"),
         }.items():
             with self.subTest(name):
-                self.run_class(CANVAS, save(CANVAS_ROSTER.format("", "")))
-                expected = save(CANVAS_ROSTER.format("75", "37.5"))
-                self.assertEqual((self.out / "gradebook.csv").read_bytes(), expected)
+                self.run_class(files, save(table.format("", "")), "--maximum=75")
+                self.assertEqual((self.out / "gradebook.csv").read_bytes(), save(table.format("75", "37.5")))
 
     def test_replaced_scores_are_listed_and_an_excused_student_stays_excused(self):
         output = self.run_class(CANVAS, CANVAS_ROSTER.format("60.00", "EX"))
-        self.assertEqual(self.gradebook(), CANVAS_ROSTER.format("75", "EX"))
+        self.assertEqual(self.gradebook().splitlines()[2:], ['"Example, Adá",11,0011,ada,A,75'])
         for text in (output, self.overview()):
             self.assertIn("60.00 is replaced by 75", text)
             self.assertIn("EX is kept, although the score is 37.5", text)
         same = CANVAS_ROSTER.format("75.00", "37.50")
         self.assertNotIn("replaced", self.run_class(CANVAS, same))
-        self.assertEqual(self.gradebook(), same)
+        self.assertEqual(self.gradebook(), CANVAS_IMPORT.format("chatroom (77)", 75, 75, 37.5))
 
     def test_an_upload_without_a_score_clears_no_grade(self):
         files = {**CANVAS, "exampleada_11_901_lab.zip": b"damaged"}
         self.run_class(files, CANVAS_ROSTER.format("60", ""), status=1)
-        self.assertEqual(self.gradebook(), CANVAS_ROSTER.format("60", "37.5"))
+        self.assertEqual(self.gradebook().splitlines()[2:], ['"Sample, Bob",12,0012,bob,A,37.5'])
         self.run_class(files, status=1)
-        self.assertEqual(self.gradebook().splitlines()[1:], ["samplebob,12,,,,1"])
+        self.assertEqual(self.gradebook().splitlines()[1:], ["Points Possible,,,,,2", "samplebob,12,,,,1"])
 
     def test_an_uncertain_column_is_never_guessed(self):
         roster = CANVAS_ROSTER.replace("chatroom", "Lab 1: Chat")
@@ -143,11 +157,9 @@ class Filling(WithTeacher):
         self.assertFalse(self.out.exists())
         for column in ("Lab 1: Chat (77)", "lab 1 chat", "77"):
             self.run_class(CANVAS, roster.format("", ""), "--column", column)
-            self.assertEqual(self.gradebook(), roster.format("75", "37.5"))
+            self.assertEqual(self.gradebook(), CANVAS_IMPORT.format("Lab 1: Chat (77)", 75, 75, 37.5))
         self.run_class(CANVAS, roster, "--column", "new")
-        added = [line.rpartition(",") for line in self.gradebook().splitlines()]
-        self.assertEqual([old for old, _, _ in added], roster.splitlines())
-        self.assertEqual([new for _, _, new in added], ["chatroom", "2", "2", "1", "", ""])
+        self.assertEqual(self.gradebook(), CANVAS_IMPORT.replace('"{}"', "chatroom").format(2, 2, 1))
 
     def test_a_plain_list_gets_a_column_in_every_row_of_a_student(self):
         output = self.run_class(under("ada/", HALF), "name;login;room\nAda;ada\nBob;bob;7\nAda;ada;8\n")
@@ -161,7 +173,7 @@ class Filling(WithTeacher):
         )
         files = {"Chat_ada_attempt_2026-10-05-14-30-00_a.zip": zip_of(RIGHT)}
         self.assertNotIn("replaced", self.run_class(files, roster.format("Needs Grading").encode("utf-16")))
-        self.assertEqual((self.out / "gradebook.csv").read_bytes(), roster.format("30").encode("utf-16"))
+        self.assertEqual(self.gradebook(), roster.format("30").replace("\t", ","))
 
     def test_a_translated_worksheet_takes_no_group_for_a_participant(self):
         files, roster = (
@@ -172,12 +184,12 @@ class Filling(WithTeacher):
             self.run_class(files, roster.replace("a@example.edu", "Rot").format("", "", ""))
         roster = roster.replace("Ryhmä", "Gruppe").replace("a@example.edu", "Rot")
         self.run_class(files, roster.format("", "", ""))
-        self.assertEqual(self.gradebook(), roster.format("", '"27,5"', ""))
+        self.assertEqual(self.gradebook(), "ID,Bewertung,Bewertet\nTeilnehmer/in11,27.5,-\n")
 
     def test_three_decimals_in_moodle_are_no_thousands(self):
         roster = WORKSHEET.replace("100.00", "10.005")
         self.run_class(MOODLE, roster.format("", "", "-", ""))
-        self.assertEqual(self.gradebook(), roster.format("", "10", "-", "10"))
+        self.assertEqual(self.gradebook(), MOODLE_IMPORT.format(10, 10))
 
     def test_the_roster_is_never_overwritten(self):
         self.run_class(CANVAS, CANVAS_ROSTER)
@@ -186,19 +198,21 @@ class Filling(WithTeacher):
 
 
 class Workbooks(WithTeacher):
+    FILES = MappingProxyType({**under("11/", RIGHT), **under("12/", HALF)})
+
     def rows(self, ada, bob):
         return [
             ["Grades"],
-            ["Student", "ID", "Section", "chatroom (77)", "Total"],
-            ["Points Possible", None, None, 7.125],
-            ["Example, <Ada>", 11, "A", ada, "=D4"],
+            ["Student", "Student ID", "Section", "chatroom (77)", "Total"],
+            ["Example, <Ada>", 11, "A", ada, "=D3"],
             ["Sample, Bob", 12, "A", bob],
             ["Excused, Cy", 13, None, "EX"],
         ]
 
     def test_a_workbook_comes_back_with_only_the_scores_changed(self):
-        self.run_class(CANVAS)
-        self.assertIn("3 is replaced by 3.56", self.run_class(CANVAS, workbook(self.rows(None, 3))))
+        self.run_class(self.FILES)
+        output = self.run_class(self.FILES, workbook(self.rows(None, 3)), "--maximum=7.125")
+        self.assertIn("3 is replaced by 3.56", output)
         with (
             zipfile.ZipFile(self.out / "gradebook.xlsx") as found,
             zipfile.ZipFile(io.BytesIO(workbook(self.rows(7.12, 3.56)))) as expected,
@@ -216,19 +230,19 @@ class Workbooks(WithTeacher):
     def test_unusable_workbooks_are_refused_with_the_cause(self):
         rows = self.rows(None, None)
         for data, cause in (
-            (workbook(self.rows("=1+1", None)), ':4: the column "chatroom .77." has a formula'),
+            (workbook(self.rows("=1+1", None)), ':3: the column "chatroom .77." has a formula'),
             (workbook(rows)[:-30], "readable xlsx workbook"),
             (workbook(rows, {"xl/workbook.xml": b'<!DOCTYPE a [<!ENTITY b "c">]><a/>'}), "document type"),
             (workbook(rows, {"big": bytes(65 << 20)}), "more than 64 MiB"),
         ):
             with self.subTest(cause), self.assertRaisesRegex(UsageError, cause):
-                self.run_class(CANVAS, data)
+                self.run_class(self.FILES, data)
 
 
 class Deadlines(WithTeacher):
     def assert_adas_score(self, score, status, submitted, *more):
         output = self.run_class(MOODLE, WORKSHEET.format(status, "", submitted, ""), *more)
-        self.assertEqual(self.gradebook(), WORKSHEET.format(status, score, submitted, "100"))
+        self.assertEqual(self.gradebook(), MOODLE_IMPORT.format(score, 100))
         return output
 
     def test_an_extension_in_moodle_counts_unless_the_teacher_gives_another(self):
@@ -245,12 +259,15 @@ class Deadlines(WithTeacher):
     def test_an_overridden_due_date_counts(self):
         roster = WORKSHEET.replace("Status", "Due date")
         self.run_class(MOODLE, roster.format(THURSDAY, "", THURSDAY, ""), *LATE)
-        self.assertEqual(self.gradebook(), roster.format(THURSDAY, "100", THURSDAY, "100"))
+        self.assertEqual(self.gradebook(), MOODLE_IMPORT.format(100, 100))
 
     def test_a_german_worksheet_has_times_extensions_and_decimal_commas(self):
         until = "Freitag, 5. März 2027, 17:00"
         self.run_class(MOODLE, GERMAN.format(until, "", ""), *LATE)
-        self.assertEqual(self.gradebook(), GERMAN.format(until, '"27,5"', '"24,75"'))
+        self.assertEqual(
+            self.gradebook().splitlines()[1:],
+            ["Teilnehmer/in11,Ada Example,27.5,-", "Teilnehmer/in12,Bob Sample,24.75,-"],
+        )
 
     def test_extensions_from_a_file(self):
         path = self.folder / "extensions.csv"
@@ -262,7 +279,7 @@ class Deadlines(WithTeacher):
             self.assert_adas_score("100", "", THURSDAY, *LATE, "--extension-file", path)
         for text, cause in (
             ("", "expected rows"),
-            ("Ada,3/4/2027\nBob,2027-03-04", ":1: 3/4/2027: expected a time"),
+            ("Ada,3/4/2027\nBob,2027-03-04", ":1: 3/4/2027: this date is ambiguous"),
             ("Ada,\nBob,2027-03-04", ":1: .*expected a time"),
             ("Zoe,2027-03-04", ":1: Zoe: no student"),
             ("Ada,2027-03-04\nAda,2027-03-05", ":2: Ada: an earlier row"),

@@ -1,5 +1,6 @@
 """Brightspace, a teacher's own workbooks and groups, and copies of solutions. No sandbox starts."""
 
+import csv
 import io
 import re
 import unittest
@@ -20,6 +21,7 @@ Lab 2 Points Grade <Numeric MaxPoints:40 Weight:5>,End-of-Line Indicator
 #72,#ada,Example,Ada,{},#
 #71,#bob,Sample,Bob,{},#
 """
+IMPORT = 'OrgDefinedId,Username,"Lab 2 Points Grade <Numeric MaxPoints:40 Weight:5>",End-of-Line Indicator\n'
 CLASS = """Student,ID,SIS User ID,SIS Login ID,Section,chatroom (5)
     Points Possible,,,,,10
 "Example, Ada",11,,ada,A,{}
@@ -39,7 +41,7 @@ class Brightspace(WithTeacher):
         }
         late = ("--deadline", "2027-03-01", "--late-penalty", "10")
         self.run_class(files, GRADES.format("", ""), "--column", "Lab 2", *late)
-        self.assertEqual((self.out / "gradebook.csv").read_text(), GRADES.format(40, 36))
+        self.assertEqual((self.out / "gradebook.csv").read_text(), IMPORT + "#72,#ada,40,#\n#71,#bob,36,#\n")
         self.assertIn("Brightspace, 2 students", self.run_class(files, None, "--dry-run"))
 
     def test_namesakes_and_unknown_dates_get_no_score(self):
@@ -47,7 +49,7 @@ class Brightspace(WithTeacher):
         names += ["3-9 - Bob Sample - 1 maaliskuuta 2027 900/", "3-9 - Bob Sample - 2 maaliskuuta 2027 900/"]
         files = {f"{name}process": RIGHT["process"] for name in names}
         self.run_class(files, GRADES.format("", ""), "--column", "Lab 2", status=1)
-        self.assertEqual((self.out / "gradebook.csv").read_text(), GRADES.format("", ""))
+        self.assertEqual((self.out / "gradebook.csv").read_text(), IMPORT)
 
 
 class Workbooks(WithTeacher):
@@ -104,7 +106,8 @@ class Groups(WithTeacher):
     def scores(self, files, groups, status=0):
         write_files(self.folder, {"groups.csv": groups.encode()})
         self.run_class(files, CLASS.format("", "", ""), "--groups", self.folder / "groups.csv", status=status)
-        return [line.rpartition(",")[2] for line in (self.out / "gradebook.csv").read_text().splitlines()[2:]]
+        found = {row["ID"]: row["chatroom (5)"] for row in csv.DictReader(self.gradebook().splitlines())}
+        return [found.get(number, "") for number in ("11", "12", "13")]
 
     def test_a_member_without_an_upload_gets_the_partners_grade(self):
         groups = 'name;login_id;group_name\n"Example, Ada";ada;Red\nB. Sample;bob;red\nCy Third;;\n'

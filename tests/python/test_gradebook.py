@@ -43,10 +43,13 @@ class WithGradebook(test_class_export.WithExport):
 class Layouts(WithGradebook):
     def test_canvas_gets_only_the_columns_that_it_knows(self):
         header = "Student,ID,SIS User ID,SIS Login ID,Section,"
-        self.assertEqual(self.lines(self.read(CANVAS)), [header + "paxos", "examplejosé,12,,,,20"])
+        self.assertEqual(
+            self.lines(self.read(CANVAS)),
+            [header + "paxos", "Points Possible,,,,,30", "examplejosé,12,,,,20"],
+        )
         self.assertEqual(
             self.lines(self.read(CANVAS, CANVAS_ROSTER)),
-            CANVAS_ROSTER.replace("A,1,", "A,1,666.67").splitlines(),
+            [header + '"Paxos (812)"', "Points Possible,,,,,1000", '"Example, José",12,007,jose,A,666.67'],
         )
 
     def test_moodle_gets_a_grading_worksheet(self):
@@ -55,17 +58,11 @@ class Layouts(WithGradebook):
             'Participant 5,Ada,Submitted for grading - 2 hours late,,"60,00","Monday, 5 October 2026, 2:03 PM",-\n'
             "Participant 6,Bob,Submitted for grading,,,-,-\n"
         )
-        for export, cells in (
-            (self.read(files), {"Grade": "20", "Maximum grade": "30", "Last modified (grade)": ""}),
-            (
-                self.read(files, roster),
-                {"Grade": "40", "Maximum Grade": "60,00", "Last modified (grade)": "-"},
-            ),
-        ):
-            row = next(csv.DictReader(self.lines(export)))
-            self.assertEqual(row["Identifier"], "Participant 5")
-            self.assertEqual({name: row[name] for name in cells}, cells)
-            self.assertNotIn("Feedback comments", row)
+        export = self.read(files, roster)
+        self.assertEqual(
+            self.lines(export)[:2],
+            ['Identifier,Full name,Grade,"Last modified (grade)"', "Participant 5,Ada,40,-"],
+        )
         ada, bob = export.students
         self.assertEqual(ada.attempts[0].submitted_at, datetime(2026, 10, 5, 14, 3))
         self.assertTrue(ada.attempts[0].is_marked_late)
@@ -77,7 +74,7 @@ class Layouts(WithGradebook):
         files = {"Paxos_ada_attempt_2026-10-05-14-30-00_a.zip": LAB}
         self.assertEqual(
             self.lines(self.read(files, roster)),
-            [f"Last Name\tFirst Name\tUsername\t{column}", "Example\tAda\tada\t20"],
+            [f'"Last Name","First Name","Username","{column}"', '"Example","Ada","ada","20"'],
         )
         self.assertEqual(
             self.lines(self.read(files)),
@@ -159,7 +156,8 @@ class Rosters(WithGradebook):
         ada, bob, cy, di, gone = export.students
         self.assertEqual([self.graded(each) for each in (ada, bob, cy)], [SOLUTION, SOLUTION, OTHER])
         self.assertEqual((di.attempts, gone.ids), ([], {}))
-        self.assertEqual([row["Grade"] for row in csv.DictReader(self.lines(export))], ["20", "20", "20", ""])
+        found = {row["Full name"]: row["Grade"] for row in csv.DictReader(self.lines(export))}
+        self.assertEqual(found, {"Ada": "20", "Bob": "20", "Cy": "20"})
 
     def test_classroom_50_scores_are_the_roster(self):
         url = "https://github.com/org/cs-lab-ada/compare/a...b"

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, tzinfo
 
-from ovid_grader.intake import csv_sheet, sheets
+from ovid_grader.intake import extension_file
 from ovid_grader.lab.cases import UsageError
 
 DAY = timedelta(days=1)
@@ -39,22 +39,8 @@ def days(count: int) -> str:
 
 
 def read_extensions(path: str, is_student: Callable[[str], bool]) -> list[tuple[str, str, datetime]]:
-    """The place, the student and the time in each row of a file, which may begin with a title or a header."""
-    readings = list(csv_sheet.readings(path, sheets.contents(path)))
-    rows = max((sheet.rows for sheet in readings), key=_count_times, default=[])
-    found: list[tuple[str, str, datetime]] = []
-    for row in rows:
-        place = f"{path}:{row.line}:"
-        is_heading = not re.search(r"\d", row.cell(1)) and not any(map(TIME.search, row.cells))
-        if found or not is_heading or is_student(row.cell(0)):
-            found.append((place, row.cell(0), parse(row.cell(1), place)))
-    if not found:
-        raise UsageError(f"{path}: expected rows with a student and a time, such as: Ada Example,2027-03-04")
-    return found
-
-
-def _count_times(rows: list[sheets.Row]) -> int:
-    return sum(bool(TIME.fullmatch(row.cell(1))) for row in rows)
+    """The place, the student and the last second that is on time for each row of a file."""
+    return [(place, name, parse(time, place)) for place, name, time in extension_file.read(path, is_student)]
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,7 @@ mod/assign/feedback/file/importziplib.php.
 from __future__ import annotations
 
 import contextlib
+import gzip
 import io
 import os
 import re
@@ -39,9 +40,9 @@ def write(results: str, grades: list[Grade], system: str) -> bool:
                 os.unlink(path)
             return False
         # The pages of a class may not fit in memory together.
-        with zipfile.ZipFile(unfinished, "w", zipfile.ZIP_DEFLATED) as archive:
+        with zipfile.ZipFile(unfinished, "w") as archive:
             for name, page in pages.items():
-                archive.writestr(name, _in_format_of(name, page.read_bytes()))
+                _add(archive, name, _in_format_of(name, page.read_bytes()))
         os.replace(unfinished, path)
     except OSError as error:
         with contextlib.suppress(OSError):
@@ -64,20 +65,31 @@ def _canvas_name(student: Student) -> str | None:
 def _moodle_name(grade: Grade) -> str | None:
     """Moodle expects the participant's number after the first underscore, and ignores hidden files."""
     student = grade.entry.student
-    if student.gradebook != MOODLE or "Identifier" not in student.ids:
+    # Only the worksheet shows that a number is a participant's and not a group's.
+    if student.gradebook != MOODLE or not student.roster_lines:
         return None
     name = re.sub(r"[_/\\]", " ", student.name).lstrip(".~ ")
     return f"{name}_{student.ids['Identifier'].split()[-1]}_assignsubmission_file_{PAGE}"
+
+
+def _add(archive: zipfile.ZipFile, name: str, data: bytes) -> None:
+    """Adds a file with a fixed time, so that the same pages give the same bytes."""
+    member = zipfile.ZipInfo(name)
+    member.external_attr = 0o600 << 16
+    archive.writestr(member, data, zipfile.ZIP_DEFLATED)
 
 
 def _in_format_of(name: str, page: bytes) -> bytes:
     """Canvas shows the file under the name of the student's upload, so a lab.zip must open as a zip file."""
     output = io.BytesIO()
     if name.lower().endswith(".zip"):
-        with zipfile.ZipFile(output, "w", zipfile.ZIP_DEFLATED) as archive:
-            archive.writestr(PAGE, page)
+        with zipfile.ZipFile(output, "w") as archive:
+            _add(archive, PAGE, page)
     elif name.lower().endswith((".tar.gz", ".tgz")):
-        with tarfile.open(fileobj=output, mode="w:gz") as tar:
+        with (
+            gzip.GzipFile(fileobj=output, mode="wb", mtime=0) as packed,
+            tarfile.open(fileobj=packed, mode="w") as tar,
+        ):
             member = tarfile.TarInfo(PAGE)
             member.size = len(page)
             tar.addfile(member, io.BytesIO(page))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from datetime import datetime
 
-from ovid_grader.intake import moodle_worksheet, students
+from ovid_grader.intake import written_times
 
 # "5011-3302 - Ada Example - Mar 1, 2027 230 PM" is a folder, or is followed by " - " and the name of a file.
 # The first number is internal to Brightspace, so no roster has it.
@@ -22,18 +22,12 @@ ENTRY = re.compile(
 INDEX = "index.html"
 # The last column of the grades, and the sign before each id.
 LAST_COLUMN, ID_MARK = "end-of-line indicator", "#"
+# An import needs one of these. The manual also spells the first with spaces.
+ID_COLUMNS = ("orgdefinedid", "org defined id", "username")
 # What follows a grade item's title: "Lab 2 Points Grade <Numeric MaxPoints:40 Weight:10>".
 POINTS = re.compile(r"\s+points grade(?:\s*<numeric(?: maxpoints:([\d.,]+))?[^<>]*>)?$", re.IGNORECASE)
 
 
 def time_of(entry: re.Match[str]) -> datetime | None:
     """The submission time in the downloading user's time zone, or None if the date cannot be parsed."""
-    words = [_unabbreviated(word) for word in students.words(entry["date"])]
-    return moodle_worksheet.time_in(
-        f"{' '.join(words)} {entry['hour']}:{entry['minute']} {entry['half'] or ''}"
-    )
-
-
-def _unabbreviated(word: str) -> str:
-    months = {number: name for name, number in moodle_worksheet.MONTHS.items() if name.startswith(word)}
-    return months.popitem()[1] if len(months) == 1 and len(word) > 2 else word
+    return written_times.time_in(f"{entry['date']} {entry['hour']}:{entry['minute']} {entry['half'] or ''}")

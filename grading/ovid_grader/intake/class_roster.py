@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
 
-from ovid_grader.intake import moodle_worksheet, students
+from ovid_grader.intake import moodle_worksheet, students, written_times
 from ovid_grader.intake.moodle_worksheet import SUBMITTED_AT
 from ovid_grader.intake.roster_file import (
     EMAIL_COLUMNS,
@@ -71,8 +71,8 @@ def apply(roster: Roster, submitters: list[Student], system: str) -> list[Studen
 
 def _group_names(entries: list[Entry], owners: dict[int, Student]) -> list[str]:
     """For each entry, the group that --groups, the export or the roster gives it, in one spelling."""
-    listed = [entry.get("group", "group name") for entry in entries]
-    uploads = {(students.squeezed(listed[index]), owner.key) for index, owner in owners.items()}
+    listed = [students.group_in(entry.get("group", "group name")) for entry in entries]
+    uploads = {(listed[index].casefold(), owner.key) for index, owner in owners.items()}
     counts = Counter(group for group, _ in uploads if group)
     has_sections = max(counts.values(), default=0) > GROUP_UPLOADS_MAX
     sharers = Counter(owner.key for owner in owners.values())
@@ -83,9 +83,9 @@ def _group_names(entries: list[Entry], owners: dict[int, Student]) -> list[str]:
         # Classroom 50 names no groups, but lists one repository for all members.
         shared = owner.name if sharers[owner.key] > 1 else ""
         name = entry.group or owner.group or ("" if has_sections else listed[index]) or shared
-        # A spreadsheet has a dash for "none".
-        spelling = spellings.setdefault(students.squeezed(name), name)
-        names.append(spelling if students.squeezed(name) else shared)
+        # --groups has checked that its spellings are those of one group.
+        identity = students.squeezed(name) if entry.group else name.casefold()
+        names.append(spellings.setdefault(identity, name))
     return names
 
 
@@ -256,4 +256,4 @@ def _time(text: str) -> datetime | None:
             return datetime.strptime(text, layout)
         except ValueError:
             continue
-    return moodle_worksheet.time_in(text)
+    return written_times.time_in(text)

@@ -35,7 +35,7 @@ class CsvSheet:
     suffix, name = ".csv", ""
 
     def __init__(self, text: str, separator: str, mark: bytes, encoding: str) -> None:
-        self._text, self._separator, self._mark, self._encoding = text, separator, mark, encoding
+        self._text, self.separator, self._mark, self._encoding = text, separator, mark, encoding
         ends = rf"{re.escape(separator)}\r\n"
         self._cell = re.compile(rf' *"(?P<quoted>[^"]*(?:""[^"]*)*)" *(?![^{ends}])|[^{ends}]*')
         self._starts: dict[int, int] = {}
@@ -64,9 +64,9 @@ class CsvSheet:
             text = value.encode(self._encoding, "replace").decode(self._encoding)
             # Blackboard's manual asks for quotes around every cell.
             is_usual = all(each["quoted"] is not None for each in found if each[0])
-            if is_usual or not re.fullmatch(r"[\w. -]*", text.replace(",", ".")) or self._separator in text:
+            if is_usual or not re.fullmatch(r"[\w. -]*", text.replace(",", ".")) or self.separator in text:
                 text = '"' + text.replace('"', '""') + '"'
-            parts += [self._text[copied:start], self._separator * (column + 1 - len(found)), text]
+            parts += [self._text[copied:start], self.separator * (column + 1 - len(found)), text]
             copied = end
         return self._mark + "".join([*parts, self._text[copied:]]).encode(self._encoding, "surrogateescape")
 
@@ -75,7 +75,7 @@ class CsvSheet:
         found = []
         while cell := self._cell.match(self._text, start):
             found.append(cell)
-            if not self._text.startswith(self._separator, cell.end()):
+            if not self._text.startswith(self.separator, cell.end()):
                 break
             start = cell.end() + 1
         return found

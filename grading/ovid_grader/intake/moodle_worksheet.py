@@ -10,36 +10,19 @@ import re
 from datetime import datetime
 from itertools import takewhile
 
-from ovid_grader.intake import students
-from ovid_grader.intake.sheets import Row
+from ovid_grader.intake.sheets import Row, is_total
+from ovid_grader.intake.written_times import CLOCK, time_in
 
 IDENTIFIER = re.compile(r"(\D+?) ?(\d+)")
-SUBMITTED_AT = "last modified (submission)"
+SUBMITTED_AT, GRADED_AT = "last modified (submission)", "last modified (grade)"
 GROUP_HEADERS = {"group", "gruppe", "groupe", "grupo", "gruppo", "groep", "grupa", "grupp", "группа"}
 UNNAMED = "column "
-# English, German, French, Spanish, Italian, Portuguese and Dutch, without accents.
-MONTH_NAMES = (
-    "january januar janner janvier enero gennaio janeiro januari",
-    "february februar fevrier febrero febbraio fevereiro februari",
-    "march marz mars marzo marco maart",
-    "april avril abril aprile",
-    "may mai mayo maggio maio mei",
-    "june juni juin junio giugno junho",
-    "july juli juillet julio luglio julho",
-    "august aout agosto augustus",
-    "september septembre septiembre settembre setembro",
-    "october oktober octobre octubre ottobre outubro",
-    "november novembre noviembre novembro",
-    "december dezember decembre diciembre dicembre dezembro",
-)
-MONTHS = {name: number for number, names in enumerate(MONTH_NAMES, 1) for name in names.split()}
-CLOCK = re.compile(r"(\d\d?):(\d\d)(?::\d\d)?(?:\s*([ap])\.?\s?m\b)?", re.IGNORECASE)
 YEAR = re.compile(r"(?<!\d)\d{4}(?!\d)")
 
 
 def english_headers(header: list[str], rows: list[Row]) -> list[str] | None:
     """The header with English names for the columns that ovid reads, or None if the table is no worksheet."""
-    rows = [row for row in rows if row.cell(0) and row.cells != header]
+    rows = [row for row in rows if row.cell(0) and row.cells != header and not is_total(row.cell(0))]
     labels = {match and match[1].casefold() for row in rows for match in [IDENTIFIER.fullmatch(row.cell(0))]}
     if len(labels) != 1 or None in labels or not header[0] or IDENTIFIER.fullmatch(header[0]):
         return None
@@ -67,33 +50,15 @@ def english_headers(header: list[str], rows: list[Row]) -> list[str] | None:
             names[index] = "full name"  # Anonymous marking has the status here.
     names[grade : grade + 2] = ["grade", "maximum grade"]
     # The last of the dates is that of the grade.
-    if sum(dated[grade:]) > 1:
-        names[dated.index(True, grade)] = SUBMITTED_AT
+    dates = [index for index in range(grade, len(header)) if dated[index]]
+    names[dates[0]] = SUBMITTED_AT
+    names[dates[-1]] = GRADED_AT
     return names
 
 
 def has_date(text: str) -> bool:
     """Whether a text has a year and a time of day."""
     return bool(YEAR.search(text) and CLOCK.search(text))
-
-
-def time_in(text: str) -> datetime | None:
-    """A time such as "Monday, 1 March 2027, 4:10 PM". None if the month is unknown or could be the day."""
-    clock = CLOCK.search(text)
-    if clock is None:
-        return None
-    date = text[: clock.start()]
-    numbers = [int(digits) for digits in re.findall(r"\d{1,9}", date)]
-    months = {MONTHS[word] for word in students.words(date) if word in MONTHS}
-    hour = int(clock[1]) % 12 + 12 * (clock[3].lower() == "p") if clock[3] else int(clock[1])
-    try:
-        if months:
-            (month,), (day, year) = months, numbers
-        else:
-            year, month, day = numbers
-        return datetime(year, month, day, hour, int(clock[2])) if year > 1970 else None
-    except ValueError:
-        return None
 
 
 def extension(cells: dict[str, str]) -> tuple[datetime | None, str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from dataclasses import replace
 
@@ -22,16 +23,23 @@ def assign(roster: Roster, path: str) -> Roster:
             index[key].add(entry.lines)
     index.pop("", None)
     groups: dict[tuple[int, ...], str] = {}
+    spellings: dict[str, str] = {}
     for row in _rows(path):
-        group, place = row.get(*GROUP_COLUMNS), f"{path}:{row.lines[0]}"
+        group, place = students.group_in(row.get(*GROUP_COLUMNS)), f"{path}:{row.lines[0]}"
         if not group:
             continue
+        # Exports drop the punctuation in a group's name, so "Team 1" is "team1", but 1.1 must not become 11.
+        other = spellings.setdefault(students.squeezed(group), group)
+        if re.findall(r"\d+", other) != re.findall(r"\d+", group):
+            raise UsageError(
+                f"{place}: the groups {other!r} and {group!r} differ only in punctuation; rename one"
+            )
         # A row with an id never goes to a namesake. The column `student` or `name` may hold an id too.
         by_id = [index[key] for key in _ids(row) if key in index]
         by_name = index.get(_name(row)) or index.get(row.name().casefold(), set())
         found = set.intersection(*by_id) if by_id else set() if _ids(row) else by_name
         if len(found) != 1:
-            who = row.name() or row.get(*ID_COLUMNS)
+            who = ", ".join(filter(None, [row.name(), row.get(*ID_COLUMNS)]))
             raise UsageError(
                 f"{place}: {who!r} matches {'several students' if by_id or found else 'no student'} of "
                 f"{roster.path}; identify the student by a login, id or email address that the roster has"
@@ -55,9 +63,9 @@ def _rows(path: str) -> list[Entry]:
                 rows = sheet.rows[position + 1 :]
                 roster_file.check_rows(path, sheet, rows, len(names))
                 return [
-                    Entry((row.line,), dict(zip(names, row.cells)))
+                    Entry.of(row, names)
                     for row in rows
-                    if row.cells != header.cells
+                    if row.cells != header.cells and not roster_file.is_total(row)
                 ]
     raise UsageError(f"{path}: no known header row. Use the columns group and name, email, username or id")
 

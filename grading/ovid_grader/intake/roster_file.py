@@ -17,6 +17,7 @@ from ovid_grader.intake.students import BLACKBOARD, BRIGHTSPACE, CANVAS, MOODLE,
 from ovid_grader.lab.cases import UsageError
 
 HEADER_LINES_MAX = 20
+NO_STUDENT = "delete the row if it is not a student's, or download the roster again"
 # The column that identifies a student to each system.
 ID_COLUMNS = {CANVAS: "id", MOODLE: "identifier", BLACKBOARD: "username"}
 LOGIN_COLUMNS = ("github username", "username", "sis login id", "login")
@@ -43,6 +44,15 @@ class Entry:
     lines: tuple[int, ...]
     cells: dict[str, str]  # by header, in English and lowercase, and with spaces for underscores
     group: str = ""  # as the teacher names it with --groups
+
+    @staticmethod
+    def of(row: Row, names: list[str], id_mark: str = "") -> Entry:
+        """A row under its headers. A table that took a column of ids for numbers writes 1011 as 1011.0."""
+        cells = {name: row.cell(index).removeprefix(id_mark) for index, name in enumerate(names)}
+        for name, cell in cells.items():
+            if (name in NUMBER_COLUMNS or "id" in name.split()) and re.fullmatch(r"\d+\.0", cell):
+                cells[name] = cell.removesuffix(".0")
+        return Entry((row.line,), cells)
 
     def get(self, *headers: str) -> str:
         """The first of these cells that is not empty."""
@@ -81,7 +91,7 @@ class Roster:
     columns: list[Column]
     sheet: Sheet
     header: Row
-    points_line: int | None  # Canvas's row of maximum scores
+    names: list[str]  # of the columns, as keys of `Entry.cells`
     is_translated: bool
 
     def columns_named(self, title: str) -> list[Column]:
@@ -132,6 +142,12 @@ def check_rows(path: str, sheet: Sheet, rows: list[Row], width: int) -> None:
             raise UsageError(f"{path}:{row.line}: not valid CSV: {cause}")
 
 
+def is_total(row: Row) -> bool:
+    """Whether a row has a label such as "Total" and otherwise only figures. A sum of ids is no student's id."""
+    texts = [cell for cell in row.cells if any(map(str.isalpha, cell)) and not cell.startswith(("=", "#"))]
+    return bool(texts) and all(map(sheets.is_total, texts))
+
+
 def _in_workbook(path: str, tables: list[Sheet], column: str | None, name: str | None) -> Roster | None:
     """The roster in the sheet `name`, or else in the only sheet that has students and the column."""
     chosen = [each for each in tables if name is None or normal(each.name) == normal(name)]
@@ -158,6 +174,10 @@ def _names(tables: list[Sheet]) -> str:
     return " or ".join(repr(each.name) for each in tables)
 
 
+def _is_summary_label(label: str) -> bool:
+    return all(map(SUMMARY_WORD.fullmatch, students.words(label)))
+
+
 def _without_summaries(entries: list[Entry], rows: list[Row]) -> list[Entry]:
     """The rows of students. A teacher's own table also has rows such as "Maximum" and "Average"."""
     formulas = {row.line: row.formulas for row in rows}
@@ -171,8 +191,7 @@ def _without_summaries(entries: list[Entry], rows: list[Row]) -> list[Entry]:
         # Without other rows to compare with, "max" may be a login.
         if not complete or entry.lines[0] in complete:
             return not label
-        is_named_so = all(map(SUMMARY_WORD.fullmatch, students.words(label)))
-        return is_named_so or not formulas[entry.lines[0]] <= usual
+        return _is_summary_label(label) or not formulas[entry.lines[0]] <= usual
 
     return [entry for entry in entries if not is_summary(entry)]
 
@@ -188,11 +207,7 @@ def _roster(path: str, sheet: Sheet) -> Roster | None:
         return None
     check_rows(path, sheet, rows, len(names))
     mark = brightspace.ID_MARK if system == BRIGHTSPACE else ""
-    entries = [
-        Entry((row.line,), {name: row.cell(index).removeprefix(mark) for index, name in enumerate(names)})
-        for row in rows
-        if row.cells != header.cells
-    ]
+    entries = [Entry.of(row, names, mark) for row in rows if row.cells != header.cells and not is_total(row)]
     points = next((entry for entry in entries if entry.is_points_row()), None)
     entries = _with_ids(path, entries, system) if system in ID_COLUMNS else _without_summaries(entries, rows)
     if not entries:
@@ -201,9 +216,7 @@ def _roster(path: str, sheet: Sheet) -> Roster | None:
         next((entry for entry in entries if entry.get("maximum grade")), None) if system == MOODLE else points
     )
     is_translated = names != list(map(normal, header.cells))
-    roster = Roster(
-        path, system, entries, [], sheet, header, points.lines[0] if points else None, is_translated
-    )
+    roster = Roster(path, system, entries, [], sheet, header, names, is_translated)
     return replace(roster, columns=_columns(roster, names, maxima))
 
 
@@ -283,14 +296,14 @@ def _with_ids(path: str, entries: list[Entry], system: str) -> list[Entry]:
     found: dict[str, Entry] = {}
     for entry in entries:
         value = entry.get(column)
-        if not value and (not entry.name() or entry.is_points_row()):
+        if not value and (entry.is_points_row() or _is_summary_label(entry.name())):
             continue
         place = f"{path}:{entry.lines[0]}"
-        match = re.fullmatch(
-            {CANVAS: r"(\d+)(?:\.0)?", MOODLE: r"\D+?(\d+)", BLACKBOARD: r"(.+)"}[system], value
-        )
+        if not value:
+            raise UsageError(f"{place}: {entry.name()!r} has no {column}; {NO_STUDENT}")
+        match = re.fullmatch({CANVAS: r"(\d+)", MOODLE: r"\D+?(\d+)", BLACKBOARD: r"(.+)"}[system], value)
         if match is None:
-            raise UsageError(f"{place}: {value!r} is not a valid {column}; download the roster again")
+            raise UsageError(f"{place}: {value!r} is not a valid {column}; {NO_STUDENT}")
         cells = {**entry.cells, column: value if system == MOODLE else match[1]}
         first = found.get(match[1], Entry((), cells))
         if first.name() != entry.name():

@@ -6,11 +6,16 @@ import re
 from dataclasses import dataclass
 from typing import Protocol
 
-from ovid_grader.intake import scripts
+from ovid_grader.intake import scripts, students
 from ovid_grader.intake.archives import composed
 from ovid_grader.lab.cases import UsageError
 
 BYTES_MAX = 32 << 20
+# Labels of a spreadsheet's last rows that are nobody's name.
+TOTAL = re.compile(
+    r"(class |grand |sub)?(totals?|average|mean|median|sum)|count|avg"
+    r"|summe|gesamt(summe|ergebnis)?|ergebnis|durchschnitt|mittelwert|moyenne|somme|promedio|totale|totaal"
+)
 
 
 @dataclass(frozen=True)
@@ -32,6 +37,7 @@ class Sheet(Protocol):
 
     suffix: str  # of the file that `filled` returns
     name: str  # in a workbook
+    separator: str  # in a text file
     rows: list[Row]
 
     def filled(self, column: int, cells: dict[int, str]) -> bytes:
@@ -47,6 +53,11 @@ def contents(path: str) -> bytes:
     if len(data) > BYTES_MAX:
         raise UsageError(f"{path}: a table may have at most {BYTES_MAX >> 20} MiB")
     return data
+
+
+def is_total(label: str) -> bool:
+    """Whether a text is the label of a row of totals or averages."""
+    return bool(TOTAL.fullmatch(" ".join(students.words(label))))
 
 
 def trimmed(cell: str) -> str:

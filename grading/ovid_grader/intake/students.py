@@ -13,6 +13,7 @@ BRIGHTSPACE, GITHUB, PLAIN = "Brightspace", "GitHub Classroom", "plain"
 SLUG_CHARACTERS_MAX = 40
 # Device names of Windows, and the name that a web server gives a folder's own page.
 RESERVED = re.compile(r"con|prn|aux|nul|(com|lpt)\d|index")
+NO_GROUP = re.compile(r"|na|nan|null|none|no(group|team)|tb[ad]|alone|solo|individual|unassigned")
 
 
 @dataclass(frozen=True)
@@ -82,6 +83,15 @@ def slug(text: str) -> str:
 def squeezed(text: str) -> str:
     """The same for "Team 1", "team-1" and Canvas's "team1"."""
     return "".join(words(text))
+
+
+def group_in(cell: str) -> str:
+    """The name of a group, or nothing for what teachers and spreadsheets write for "none"."""
+    return (
+        ""
+        if NO_GROUP.fullmatch(squeezed(cell)) or (cell.startswith("#") and cell.endswith(("!", "?")))
+        else cell
+    )
 
 
 def words(text: str) -> list[str]:

@@ -11,8 +11,9 @@ import io
 import posixpath
 import re
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from xml.parsers import expat
 
 from ovid_grader.intake.sheets import Row, trimmed
@@ -24,6 +25,10 @@ ELEMENTS_MAX = CELLS_MAX = 1_000_000
 WORKBOOK, RELATIONSHIPS = "xl/workbook.xml", "xl/_rels/workbook.xml.rels"
 TAG = re.compile(rb"""<(?:[^>"']|"[^"]*"|'[^']*')*>""")
 LETTERS = 26
+# The built-in number formats for dates and times (section 18.8.30), and what a format shows as it is.
+DATE_FORMATS = (*range(14, 23), *range(27, 37), *range(50, 59))
+LITERAL = re.compile(r'"[^"]*"|\[[^\]]*\]|[\\_*].')
+DAYS_MAX, SECONDS_PER_DAY = 100_000, 86_400
 
 
 def readings(path: str, data: bytes) -> list[XlsxSheet]:
@@ -41,8 +46,9 @@ def readings(path: str, data: bytes) -> list[XlsxSheet]:
             for each in _parse(parts[WORKBOOK]).find("sheets", "sheet")
             if each.attributes.get("id")  # A module of macros has none.
         }
+        values = _Values(strings, _date_styles(parts, targets.values()), _epoch(parts[WORKBOOK]))
         # Hidden sheets are read too, because their formulas may use the scores.
-        book = [XlsxSheet(parts, part, each.get("name", ""), strings) for part, each in listed.items()]
+        book = [XlsxSheet(parts, part, each.get("name", ""), values) for part, each in listed.items()]
         for sheet in book:
             sheet.book = book
         return [
@@ -58,9 +64,9 @@ def readings(path: str, data: bytes) -> list[XlsxSheet]:
 class XlsxSheet:
     """One sheet of a workbook."""
 
-    suffix = ".xlsx"
+    suffix, separator = ".xlsx", ""
 
-    def __init__(self, parts: dict[str, bytes], part: str, name: str, strings: list[str]) -> None:
+    def __init__(self, parts: dict[str, bytes], part: str, name: str, shared: _Values) -> None:
         self._parts, self._part, self.name = parts, part, name
         self.book = [self]  # all sheets of the workbook
         self._cells: dict[int, dict[int, _Element]] = {}
@@ -72,7 +78,7 @@ class XlsxSheet:
             for cell in row.find("c"):
                 index = _index(cell.attributes["r"]) if "r" in cell.attributes else index + 1
                 cells[index] = cell
-            values = {index: text for index, cell in cells.items() if (text := _value(cell, strings))}
+            values = {index: text for index, cell in cells.items() if (text := _value(cell, shared))}
             size += max(values, default=0)
             if size > CELLS_MAX:
                 raise ValueError(f"a sheet has more than {CELLS_MAX:,} cells")
@@ -135,7 +141,7 @@ class XlsxSheet:
         prefix = cells[min(cells)].prefix
         style = cells[column].attributes.get("s") if column in cells else None
         start = f'<{prefix}c r="{_letters(column)}{line}"' + (f' s="{html.escape(style)}"' if style else "")
-        if re.fullmatch(r"\d+([.,]\d+)?", value):
+        if re.fullmatch(r"-?\d+([.,]\d+)?", value):
             return f"{start}><{prefix}v>{value.replace(',', '.')}</{prefix}v></{prefix}c>"
         text = f"<{prefix}t>{html.escape(printable(value))}</{prefix}t>"
         return f'{start} t="inlineStr"><{prefix}is>{text}</{prefix}is></{prefix}c>'
@@ -157,6 +163,36 @@ class _Element:
         for child in self.children:
             if child.name == name:
                 yield from child.find(*below) if below else [child]
+
+
+@dataclass(frozen=True)
+class _Values:
+    """What a workbook stores outside its sheets about the values of cells."""
+
+    strings: list[str]
+    date_styles: set[int]  # the styles that show a number as a date or a time of day
+    epoch: datetime  # the day with the number 0
+
+
+def _date_styles(parts: dict[str, bytes], names: Iterable[str]) -> set[int]:
+    found: set[int] = set()
+    for styles in (_parse(parts[name]) for name in names if name.lower().endswith("styles.xml")):
+        formats = {*DATE_FORMATS}
+        for each in styles.find("numFmts", "numFmt"):
+            if re.search("[dyh]", LITERAL.sub("", each.attributes.get("formatCode", "")), re.IGNORECASE):
+                formats.add(int(each.attributes["numFmtId"]))
+        for index, each in enumerate(styles.find("cellXfs", "xf")):
+            if int(each.attributes.get("numFmtId", 0)) in formats:
+                found.add(index)
+    return found
+
+
+def _epoch(workbook: bytes) -> datetime:
+    """Excel takes 1900 for a leap year, and its old versions for the Mac count from 1904."""
+    is_1904 = any(
+        each.attributes.get("date1904") in ("1", "true") for each in _parse(workbook).find("workbookPr")
+    )
+    return datetime(1904, 1, 1) if is_1904 else datetime(1899, 12, 30)
 
 
 def _unpacked(data: bytes) -> dict[str, bytes]:
@@ -218,7 +254,7 @@ def _text(string: _Element) -> str:
     )
 
 
-def _value(cell: _Element, strings: list[str]) -> str:
+def _value(cell: _Element, shared: _Values) -> str:
     kind, text = (
         cell.attributes.get("t", "n"),
         "".join(text for each in cell.find("v") for text in each.texts),
@@ -226,7 +262,13 @@ def _value(cell: _Element, strings: list[str]) -> str:
     if kind == "inlineStr":
         return "".join(map(_text, cell.find("is")))
     if kind == "s" and text:
-        return strings[int(text)]
+        return shared.strings[int(text)]
+    if kind == "d" and text:
+        return text.replace("T", " ").removesuffix("Z").removesuffix(".000").removesuffix(" 00:00:00")
+    is_date = kind == "n" and text and int(cell.attributes.get("s", 0)) in shared.date_styles
+    if is_date and 0 <= float(text) < DAYS_MAX:
+        time = shared.epoch + timedelta(seconds=round(float(text) * SECONDS_PER_DAY))
+        return f"{time:%H:%M:%S}" if float(text) < 1 else str(time).removesuffix(" 00:00:00")
     # Excel stores 17 digits and shows 15.
     return f"{float(text):.15g}" if kind == "n" and text else trimmed(text)
 

@@ -39,7 +39,8 @@ def apply(roster: Roster, submitters: list[Student], system: str) -> list[Studen
     """The whole class, given the students who appear in an export of `system`."""
     if system in KEPT and roster.system != system:
         raise UsageError(
-            f"{roster.path}: the export is from {system}, so the roster must be from {system} too"
+            f"{roster.path}: the export is from {system}, so the roster must be from {system} too, "
+            "with the columns that it had when you downloaded it"
         )
     entries = _without_repeats(roster.entries)
     claims = _claims(entries, submitters, system, roster.is_translated)

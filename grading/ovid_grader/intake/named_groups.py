@@ -30,7 +30,7 @@ def assign(roster: Roster, path: str) -> Roster:
             continue
         # Exports drop the punctuation in a group's name, so "Team 1" is "team1", but 1.1 must not become 11.
         other = spellings.setdefault(students.squeezed(group), group)
-        if re.findall(r"\d+", other) != re.findall(r"\d+", group):
+        if _numbers(other) != _numbers(group):
             raise UsageError(
                 f"{place}: the groups {other!r} and {group!r} differ only in punctuation; rename one"
             )
@@ -68,6 +68,10 @@ def _rows(path: str) -> list[Entry]:
                     if row.cells != header.cells and not roster_file.is_total(row)
                 ]
     raise UsageError(f"{path}: no known header row. Use the columns group and name, email, username or id")
+
+
+def _numbers(group: str) -> list[int]:
+    return [int(digits) for digits in re.findall(r"\d{1,18}", group)]
 
 
 def _ids(entry: Entry) -> set[str]:

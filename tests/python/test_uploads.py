@@ -15,13 +15,14 @@ import unicodedata
 import unittest
 import zipfile
 from pathlib import Path
+from typing import ClassVar
 from unittest import mock
 
 import packages  # noqa: F401
 from class_support import EXPORTS, files_of, from_windows, tar_of, under, write_files, zip_of
 from grading_support import SERVE, InSandbox, WithFolder, grade, write_submission, write_tests
 
-from ovid_grader.intake import unpacking, uploads
+from ovid_grader.intake import archives, unpacking, uploads
 from ovid_grader.intake.students import Attempt
 
 SOLUTION = {"build": b"#!/bin/sh\nexit 0\n", "process": b"#!/bin/sh\nexit 0\n"}
@@ -133,6 +134,62 @@ class Shapes(WithUpload):
         )
         self.refuse({"process": b"", "a.zip": good}, r"2 different submissions \(the loose files, a.zip\)")
         self.refuse({"a.zip": zip_of({"a\x1b[2J": b""})}, r"it contains a.zip/a\\")
+
+
+class OwnOutputs(WithUpload):
+    """What ovid has written into the student's folder."""
+
+    OWN: ClassVar = {**SOLUTION, "store/store.go": b"", "store/latest/latest.go": b"", "ovid-runs.txt": b""}
+    SMALL: ClassVar = {
+        "ovid-runs/2026-01-01_120000_x/alive/verdict.txt": b"wrong",
+        "src/ovid-failures/mine/seed-2.input": b"",
+        "ovid-regressions/race.toml": b"",
+        ".ovid-store/latest/results.json": b"",
+        "store/echo/20260101T120000-2/nodes/n0/process": b"",
+        "store/latest/node-logs/n0.log": b"",
+        "store/stopped/n0-1000.core": b"",
+    }
+    LARGE: ClassVar = {
+        "ovid-runs/latest/0-1000.core": bytes(3 << 20),
+        **{f"ovid-runs/.build-cache/{number}": b"" for number in range(200)},
+    }
+
+    def setUp(self):
+        super().setUp()
+        for patch in (
+            mock.patch.object(unpacking, "BYTES_MAX", 1 << 20),
+            mock.patch.object(unpacking, "FILES_MAX", 100),
+        ):
+            patch.start()
+            self.addCleanup(patch.stop)
+
+    def test_they_are_no_part_of_an_archive_or_of_its_size(self):
+        files = under("mine/", {**self.OWN, **self.SMALL, **self.LARGE})
+        for name, data in (("a.zip", zip_of(files)), ("a.tgz", tar_of(files)), ("a.tar", tar_of(files, ""))):
+            with self.subTest(name):
+                prepared = self.prepare({name: data})
+                self.assertEqual(files_of(prepared.folder), self.OWN)
+                self.assertTrue(prepared.has_outputs)
+
+    def test_they_are_no_part_of_a_folder(self):
+        folder = write_files(self.folder / "mine", {**self.OWN, **self.SMALL, **self.LARGE})
+        for name, paths in (("whole", [folder]), ("loose", folder.iterdir())):
+            attempt = Attempt("", list(map(str, paths)))
+            prepared = uploads.prepare(attempt, str(self.folder / name), ["process"])
+            self.assertEqual(files_of(prepared.folder), self.OWN)
+            self.assertFalse(Path(prepared.folder, "ovid-runs").exists())
+
+    def test_the_folder_of_an_earlier_version_can_be_restored(self):
+        folder = write_files(self.folder / "mine", {**self.OWN, **self.SMALL})
+        prepared = uploads.prepare(
+            Attempt("", [str(folder)]), str(self.folder / "a"), ["process"], keeps_outputs=True
+        )
+        self.assertEqual(files_of(prepared.folder), {**self.OWN, **self.SMALL})
+
+    def test_the_limits_hold_for_everything_else(self):
+        self.refuse({"a.tar": tar_of({**SOLUTION, "core": bytes(3 << 20)}, "")}, "more than 1 MiB")
+        with mock.patch.object(archives, "TAR_OUTPUT_BYTES_MAX", 1 << 20):
+            self.refuse({"a.tgz": tar_of({**SOLUTION, **self.LARGE})}, "size limit")
 
 
 class Safety(WithUpload):
@@ -247,6 +304,12 @@ class OnTheCommandLine(InSandbox):
         self.grade(0, self.folder / "my lab.zip")
         self.grade(0, self.folder / "nested")
         self.grade(0, "--submission", self.folder / "canvas")
+
+    def test_a_folder_is_graded_without_the_files_of_earlier_runs(self):
+        write_files(self.solution, {"ovid-runs/latest/0.core": b"", "store/echo/20260101T120000/0.core": b""})
+        for core in self.solution.rglob("*.core"):
+            os.truncate(core, 2 << 30)
+        self.grade(0, self.solution)
 
     def test_the_command_to_repeat_names_the_archive(self):
         write_files(self.folder, {"my lab.tgz": tar_of(self.files)})

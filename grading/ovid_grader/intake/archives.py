@@ -21,6 +21,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import IO, Any, cast
 
+from ovid_grader.intake import outputs
+
 FILE, FOLDER, SYMLINK, HARD_LINK, SPECIAL = "file", "folder", "symbolic link", "hard link", "special file"
 SUFFIX = re.compile(r"\.(zip|tar|tgz|tbz2?|txz|tar(-\d+| ?\(\d+\))?\.(gz|bz2|xz|zst)|rar|7z)$", re.IGNORECASE)
 JUNK = {"__MACOSX", ".DS_Store", "Thumbs.db", "desktop.ini", ".git"}
@@ -29,6 +31,8 @@ CHUNK_BYTES = 1 << 16
 ZIP_DIRECTORY_BYTES_PER_MEMBER, TAR_BYTES_PER_MEMBER = 256, 4096
 ZIP_ENCRYPTED, ZIP_UTF8, ZIP_UNICODE_PATH = 0x1, 0x800, 0x7075
 LINK_BYTES_MAX = 4096
+# A compressed tar file must be read through ovid's results, whose core files are large and almost empty.
+TAR_OUTPUT_BYTES_MAX = 8 << 30
 SIGNATURES = {
     b"PK\x03\x04": "zip",
     b"PK\x05\x06": "zip",
@@ -56,6 +60,7 @@ class Member:
     size: int = 0  # as declared, so good only for refusing early
     link: str = ""
     open: Callable[[], IO[bytes]] = io.BytesIO
+    path: str = ""  # set if it is a file on disk
 
 
 def format_of(path: str) -> str | None:
@@ -93,7 +98,9 @@ def file_member(path: str, parts: tuple[str, ...]) -> Member:
     facts = os.stat(path)
     kind = FILE if stat.S_ISREG(facts.st_mode) else SPECIAL
     is_executable = bool(facts.st_mode & stat.S_IXUSR)
-    return Member(parts, kind, is_executable, facts.st_mtime, facts.st_size, open=lambda: open(path, "rb"))
+    return Member(
+        parts, kind, is_executable, facts.st_mtime, facts.st_size, "", lambda: open(path, "rb"), path
+    )
 
 
 def unreadable(error: Exception) -> Unusable:
@@ -198,6 +205,7 @@ def _zip_name(info: zipfile.ZipInfo) -> str:
 def _tar_members(path: str, compression: str, bytes_max: int) -> Iterator[Member]:
     with _decompressed(path, compression) as file:
         guard = _Guard(file, CHUNK_BYTES, bytes_max, is_compressed=True)
+        output_bytes = TAR_OUTPUT_BYTES_MAX
         with tarfile.open(fileobj=cast("IO[bytes]", guard), mode="r:", encoding="utf-8") as archive:
             while (info := archive.next()) is not None:
                 cast(Any, archive).members.clear()  # tarfile would keep every header.
@@ -210,6 +218,10 @@ def _tar_members(path: str, compression: str, bytes_max: int) -> Iterator[Member
                 }
                 kind = next((kind for kind, applies in kinds.items() if applies), SPECIAL)
                 is_executable = bool(info.mode & stat.S_IXUSR)
+                if outputs.is_output(split(info.name)):
+                    granted = min(output_bytes, max(0, info.size) + TAR_BYTES_PER_MEMBER)
+                    output_bytes -= granted
+                    guard.grant(granted)
                 yield Member(
                     split(info.name), kind, is_executable, info.mtime, info.size, info.linkname, opener
                 )
@@ -261,6 +273,9 @@ class _Guard:
 
     def seekable(self) -> bool:
         return True
+
+    def grant(self, size: int) -> None:
+        self._work_bytes += size
 
     def _spend(self, size: int) -> None:
         self._work_bytes -= size

@@ -6,7 +6,7 @@ import contextlib
 import os
 import re
 
-from ovid_grader.intake import archives, scripts
+from ovid_grader.intake import archives, outputs, scripts
 from ovid_grader.intake.archives import Member, Unusable
 from ovid_grader.intake.unpacking import DEPTH_MAX, Budget
 
@@ -57,6 +57,8 @@ def _files(path: str, budget: Budget) -> Files:
     files = {}
     with contextlib.suppress(Unusable):
         for member in budget.members(path):
+            if outputs.is_output(member.parts):
+                continue
             budget.spend(max(0, member.size), files=1)
             is_skipped = archives.is_junk(member.parts) or any(map(NOT_SEARCHED.fullmatch, member.parts))
             if member.kind == archives.FILE and member.parts and not is_skipped:

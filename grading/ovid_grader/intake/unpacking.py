@@ -10,9 +10,9 @@ import contextlib
 import errno
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from ovid_grader.intake import archives
+from ovid_grader.intake import archives, outputs
 from ovid_grader.intake.archives import Member, Unusable
 
 MIB = 1 << 20
@@ -54,8 +54,11 @@ class Budget:
 class Unpacker:
     """Fills one folder, which must hold no symbolic links."""
 
-    def __init__(self, folder: str, budget: Budget) -> None:
+    def __init__(self, folder: str, budget: Budget, keeps_outputs: bool = True) -> None:
+        """ovid's own results never count against `budget`. If they are kept, they have a budget of their own."""
         self.folder, self.budget = folder, budget
+        self.has_met_outputs = False
+        self._output_budget = Budget.of_one_upload() if keeps_outputs else None
         self.links: dict[str, str] = {}  # path -> target; not on disk yet
         self.left_out: list[str] = []
         self._files: set[tuple[str, ...]] = set()
@@ -68,6 +71,17 @@ class Unpacker:
 
     def add(self, member: Member, under: tuple[str, ...] = ()) -> None:
         """Write one member, or raise Unusable. A full disk raises OSError, since it is not the student's fault."""
+        if not outputs.is_output((*under, *member.parts)):
+            self._add(member, under)
+            return
+        self.has_met_outputs = True
+        if self._output_budget is not None:
+            usual, self.budget = self.budget, self._output_budget
+            with contextlib.suppress(Unusable):
+                self._add(member, under)
+            self.budget = usual
+
+    def _add(self, member: Member, under: tuple[str, ...]) -> None:
         self.budget.spend(files=1)
         name, parts = "/".join(member.parts), (*under, *member.parts)
         if ".." in parts:
@@ -137,15 +151,23 @@ class Unpacker:
             self._make_folder(parts)
         elif member.kind == archives.SYMLINK:
             self.links[path] = archives.composed(member.link)
+        elif member.kind == archives.FILE and self._is_oversized_archive(member):
+            self._make_folder(parts)
+            self.add_all(member.path, parts)
         elif member.kind == archives.FILE:
             self._write_file(member, path)
             self._files.add(parts)
         elif member.kind == archives.HARD_LINK and original in self._files:
             if original != parts:
                 copy = archives.file_member(os.path.join(self.folder, *original), member.parts)
-                self._write(copy, parts, under)
+                self._write(replace(copy, path=""), parts, under)
         else:
             self.left_out.append(f"{'/'.join(member.parts)} (a {member.kind})")
+
+    def _is_oversized_archive(self, member: Member) -> bool:
+        """An archive without compression can be too large to copy, although the submission in it is small."""
+        is_archive = bool(member.path and archives.SUFFIX.search(member.parts[-1]))
+        return is_archive and member.size > self.budget.bytes_max - self.budget.bytes_used
 
     def _write_file(self, member: Member, path: str) -> None:
         self.budget.check(member.size)

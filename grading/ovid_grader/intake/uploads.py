@@ -42,12 +42,16 @@ class Prepared:
     notes: list[str]  # what was repaired or left out
     copies: int = 1  # how often the upload held this same submission
     rivals: list[str] = field(default_factory=list)  # the folders and archives in it that hold other versions
+    has_outputs: bool = False  # whether the upload holds results of ovid's commands
 
 
-def prepare(attempt: Attempt, target: str, programs: list[str], name: str = "submission") -> Prepared:
+def prepare(
+    attempt: Attempt, target: str, programs: list[str], name: str = "submission", keeps_outputs: bool = False
+) -> Prepared:
     """Create the folder `target` with the submission in its subfolder `name`, or raise Unusable and leave nothing.
 
     `programs` are the files that the lab requires. A `build` may create them. If there are none, any files will do.
+    `keeps_outputs` gives the folder whose hash the records of ovid 0.6 and earlier have.
     """
     if attempt.problem is not None:
         raise Unusable(printable(attempt.problem))
@@ -55,7 +59,7 @@ def prepare(attempt: Attempt, target: str, programs: list[str], name: str = "sub
     staging, folder = (os.path.join(os.path.abspath(target), each) for each in (f"{name}.upload", name))
     try:
         os.mkdir(staging)
-        upload = _Upload(staging, programs)
+        upload = _Upload(staging, programs, keeps_outputs)
         upload.copy(attempt)
         upload.finish(folder)
     except BaseException as error:
@@ -69,7 +73,9 @@ def prepare(attempt: Attempt, target: str, programs: list[str], name: str = "sub
     if rivals:
         upload.notes.append(f"graded the outer files, not the other version in {scripts.listed(rivals)}")
     notes = [*upload.notes, *scripts.repair(folder, programs), *_restore_modes(folder, programs)]
-    return Prepared(folder, [printable(note) for note in notes], upload.copies, rivals)
+    return Prepared(
+        folder, list(map(printable, notes)), upload.copies, rivals, upload.unpacker.has_met_outputs
+    )
 
 
 def may_hold_submission(folder: str, programs: list[str]) -> bool:
@@ -92,9 +98,9 @@ def without_number(name: str) -> str:
 class _Upload:
     """One upload in its staging folder."""
 
-    def __init__(self, folder: str, programs: list[str]) -> None:
+    def __init__(self, folder: str, programs: list[str], keeps_outputs: bool) -> None:
         self.folder, self.programs = folder, programs
-        self.unpacker = Unpacker(folder, Budget.of_one_upload())
+        self.unpacker = Unpacker(folder, Budget.of_one_upload(), keeps_outputs)
         self.notes: list[str] = []
         self.uploaded_files: list[str] = []
         self.copies = 1
@@ -133,8 +139,8 @@ class _Upload:
         except OSError as error:
             raise archives.unreadable(error) from None
         self.unpacker.add(member)
-        if member.kind == archives.FILE:
-            self.uploaded_files.append(os.path.join(self.folder, *parts))
+        if os.path.isfile(copy := os.path.join(self.folder, *parts)):
+            self.uploaded_files.append(copy)
 
     def _remove_numbers(self) -> None:
         """A name like part-1.py may be the student's own: it stays if it has siblings or another file uses it."""

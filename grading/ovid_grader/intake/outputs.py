@@ -1,0 +1,33 @@
+"""Recognises what ovid's commands have written into a student's folder. It is no part of the submission."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+
+# A student's own package may be named `store` too, so only the results in that folder count.
+_IN_STORE = (
+    r"[^/]+/\d{8}T\d{6}[^/]*|\.running-\d+|stopped/[^/]+\.(core|exe|txt)"
+    r"|latest(\Z|/(node-logs|nodes|logs|[^/]+\.(edn|html|jsonl?|log|svg|txt)))"
+)
+_OUTPUT = re.compile(
+    rf"(\A|/)(ovid-runs|ovid-failures|ovid-regressions|\.ovid-store|store/({_IN_STORE}))(/|\Z)"
+)
+
+
+def is_output(parts: Sequence[str]) -> bool:
+    """Whether a relative path is one of ovid's results, or inside one."""
+    return _OUTPUT.search("/".join(parts)) is not None
+
+
+def find(root: str) -> list[str]:
+    """The outermost results in a folder."""
+    found = []
+    for parent, folders, files in os.walk(root):
+        parts = os.path.relpath(parent, root).split(os.sep)
+        # A real folder `store/latest` is judged by its files.
+        names = {name for name in (*folders, *files) if name != "latest" and is_output([*parts, name])}
+        found += [os.path.join(parent, name) for name in sorted(names)]
+        folders[:] = [name for name in folders if name not in names]
+    return found

@@ -1,5 +1,6 @@
 //! The clock and the scheduler. When all programs wait, the clock jumps to the next deadline or packet.
 
+mod calendar;
 mod commands;
 mod deadlocks;
 pub(crate) mod debugging;
@@ -51,6 +52,8 @@ pub struct Settings {
 pub struct Engine {
     settings: Settings,
     now: Time,
+    /// See [`calendar`].
+    time_of_day_ns: u64,
     network: Rc<RefCell<Network>>,
     running: SortedMap<u32, Process>,
     /// Hosts with the same place share their files.
@@ -146,6 +149,7 @@ impl Engine {
         Self {
             settings,
             now: Time::ZERO,
+            time_of_day_ns: calendar::time_of_day_ns(settings.seed),
             network: Rc::new(RefCell::new(Network::new(settings.seed))),
             running: SortedMap::new(),
             files: SortedMap::new(),
@@ -190,14 +194,15 @@ impl Engine {
         }
     }
 
-    /// Starts a program in place of the host's current one, and chooses its seed and its process id. If the
-    /// program has a [`Host`](crate::Host), the network must know the host.
+    /// Starts a program in place of the host's current one, and chooses its seed, its process id and the
+    /// time of day. If the program has a [`Host`](crate::Host), the network must know the host.
     pub fn start(&mut self, host: u32, mut program: Program) -> Result<(), Error> {
         self.kill(host);
         self.network().power_on(host);
         let starts = self.starts.entry(host).or_default();
         *starts += 1;
         program.seed = hash(&(self.settings.seed, host, *starts));
+        program.epoch_ns = self.epoch_for(program.epoch_ns);
         program.logs_calls |= self.call_log.is_some();
         // Programs build unique ids and random seeds from their process id and their start time, so both
         // differ between hosts, as they do on real machines.

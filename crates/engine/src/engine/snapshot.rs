@@ -8,7 +8,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_stepper::{Files, Purpose};
 
-use super::{Debuggers, Engine, Process};
+use super::{Debuggers, Engine, Process, calendar};
 use crate::network::Interface;
 use crate::numbers::hash;
 
@@ -41,6 +41,10 @@ impl Engine {
     /// Makes all further choices as `seed` decides.
     pub fn reseed(&mut self, seed: u64) {
         self.settings.seed = seed;
+        // A running program would see its clock jump. Files may exist already, so the clock only advances.
+        if self.running.is_empty() {
+            self.time_of_day_ns += calendar::time_of_day_ns(seed);
+        }
         self.stalls = Rng::new(hash(&(seed, "stalls")));
         self.network().reseed(seed);
         for host in self.running.keys().copied().collect::<Vec<_>>() {

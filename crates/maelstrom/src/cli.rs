@@ -3,6 +3,7 @@
 
 mod args;
 mod check;
+mod clock;
 mod host;
 mod process;
 mod serve;
@@ -50,11 +51,11 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
         anyhow::ensure!(args.seed.is_some() && args.test_count == 1, "{flag} {NEEDS_ONE_RUN}");
     }
     let stop = stop_on_signals()?;
-    if args.stepping.virtual_time {
-        return virtual_time::test(args, &stop).map(exit_code);
-    }
     if args.for_grader.is_some() {
         ovid_search::hide_from_programs()?;
+    }
+    if args.stepping.virtual_time {
+        return virtual_time::test(args, &stop).map(exit_code);
     }
     let mut worst = Validity::Valid;
     for (number, seed) in (1..).zip(args.seeds()) {

@@ -124,6 +124,9 @@ pub struct Program {
     pub cancel: Arc<AtomicBool>,
     /// The host of a lab's server. Other programs cannot use sockets.
     pub host: Option<Host>,
+    /// What a program without a `host` sees of the machine, as in [`Host::mounts`]. By default, it can write
+    /// wherever this process can.
+    pub mounts: Vec<Mount>,
     /// Whether a program with a host talks through standard input and output, as the others always do.
     /// Otherwise it has no input, and its output is a log.
     pub is_interactive: bool,
@@ -164,6 +167,7 @@ impl Program {
             stall_limit: Duration::from_secs(10),
             cancel: Arc::default(),
             host: None,
+            mounts: Vec::new(),
             is_interactive: false,
             power_loss: PowerLoss::Harmless,
             disk_bytes_max: None,

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from ovid_grader import MASTER
-from ovid_grader.intake import scripts, toolchains
+from ovid_grader.intake import outputs, scripts, toolchains
 from ovid_grader.judge import build_cache, cargo, go_cache, outside, overlay
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.findings import BUILD_FAILED, Blame, Finding
@@ -343,6 +343,7 @@ class Submission:
         order.stepper, order.traces, temporary = self.stepper, traces_to, order.environment["TMPDIR"]
         traces = traces_to and os.path.join(temporary, trace_files.FOLDER)
         order.console_descriptors, order.keep = list(console), keep
+        order.prints_result = True
         order.explains_limit = self.is_for_hosts and keep is None
         order.environment.update(variables or {})
         if console:
@@ -383,6 +384,7 @@ class Submission:
     def _copy(self, source: str, target: str) -> None:
         try:
             left_out = [path for path in self.hidden if os.path.realpath(path) != source]
+            left_out += outputs.find(source)
             copy_tree(source, target, self.isolation.uid, left_out, self.limits.disk_bytes)
             self.notes += scripts.repair(target, self.programs)
             self._supply(target)

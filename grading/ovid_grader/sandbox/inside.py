@@ -193,6 +193,9 @@ def _become_payload(order: Order, script: int) -> None:
     os.dup2(script, 0)
     own = {order.requests_descriptor, order.record_descriptor, order.stepper_descriptor}
     _close_all_but({0, 1, 2, *own, *order.console_descriptors})
+    if order.prints_result and sys.platform == "linux":
+        # Otherwise a link to /proc/self/fd/1 in place of a log would have the command itself reopen the pipe.
+        os.fchmod(1, 0)
     _lower_identity(order)
     _set_limits(order)
     os.umask(0o022)

@@ -80,6 +80,7 @@ class Order:
     # In namespaces: whether /tmp starts as the parent of `tree`, so that it is one file system with `folder`.
     joins_temporary: bool = False
     explains_limit: bool = False  # whether the command answers SIGUSR1 by saying how far it has come
+    prints_result: bool = False  # whether the command's standard output decides a verdict
     relay: bool = False  # whether the master may create namespaces for the servers
     surroundings: str = ""  # without namespaces: the view that ovid gives to what it traces
     trial: str = ""  # what to try in place of running the master; see `detection`

@@ -3,7 +3,7 @@
 
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
@@ -11,26 +11,26 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
+use super::clock::Clock;
 use super::process::{Launch, Lines, Process};
 use crate::results::store::Observer;
 use crate::run::{Input, Output, Phase, Run};
 
 pub(super) struct Host<'a> {
     launch: &'a Launch,
-    started: Instant,
+    clock: Clock,
     processes: SortedMap<u32, Process>,
     buffer: Vec<u8>,
 }
 
 impl<'a> Host<'a> {
-    #[expect(clippy::disallowed_methods, reason = "the clock of the run starts here")]
     pub(super) fn new(launch: &'a Launch) -> Self {
         let (processes, buffer) = (SortedMap::new(), vec![0; READ_BYTES]);
-        Self { launch, started: Instant::now(), processes, buffer }
+        Self { launch, clock: Clock::start(), processes, buffer }
     }
 
     fn now(&self) -> Time {
-        Time::since_start(self.started.elapsed())
+        self.clock.now()
     }
 
     /// Runs the test until the workload finishes, the run fails, or `stop` is set. Then kills all nodes.
@@ -82,7 +82,8 @@ impl<'a> Host<'a> {
                 pipes.push(None);
             }
         }
-        match poll(&mut polled, Some(&Timespec::try_from(limit)?)) {
+        let timeout = Timespec::try_from(limit)?;
+        match self.clock.waiting(limit, || poll(&mut polled, Some(&timeout))) {
             Ok(_) => {}
             // A signal arrived, and its handler has set `stop`.
             Err(Errno::INTR) => return Ok(Vec::new()),

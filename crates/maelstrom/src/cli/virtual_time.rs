@@ -2,12 +2,14 @@
 //! run.
 
 mod command;
+mod confinement;
 mod nodes;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use anyhow::Context as _;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::{plural, print_result, printable};
 use ovid_checkers::history::Validity;
@@ -28,8 +30,11 @@ type Session<'a> = ovid_search::Session<'a, Nodes<'a>>;
 type Recording = ovid_search::Recording<Reports>;
 
 pub(super) fn test(args: &TestArgs, stop: &Arc<AtomicBool>) -> anyhow::Result<Validity> {
-    let nodes = Nodes { path: super::process::find(&args.bin)?, args, options: args.options()? };
-    let session = Session::new(args.search(), nodes, Scratch::new(&args.store)?, stop)?;
+    let (path, options) = (super::process::find(&args.bin)?, args.options()?);
+    let scratch = Scratch::new(&args.store)?;
+    let mounts = args.for_grader.as_ref().map(|_| confinement::mounts(scratch.path())).transpose();
+    let mounts = mounts.context("cannot give the nodes their own files")?.unwrap_or_default();
+    let session = Session::new(args.search(), Nodes { path, args, options, mounts }, scratch, stop)?;
     if args.debugging.flag().is_some() {
         return debug_seed(&session).map(|()| Validity::Unknown);
     }

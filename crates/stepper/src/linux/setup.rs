@@ -19,18 +19,14 @@ use crate::{CPUS, Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTO
 pub(super) struct Private(pub(super) PathBuf);
 
 pub(super) fn launch(program: &Program, files: &Files, streams: Vec<OwnedFd>) -> io::Result<Launch> {
-    let has_root = program.host.as_ref().is_some_and(|host| host.root.is_some());
+    let host = given_host(program);
     Ok(Launch {
         streams,
         environment: environment::variables(program).into_iter().collect(),
         paths: Vec::new(),
         filter: filter::program(program),
-        landlock: program
-            .host
-            .as_ref()
-            .filter(|host| !host.mounts.is_empty())
-            .map_or(Ok(None), |host| landlock::ruleset(host, files))?,
-        prepare: if has_root { prepare_container } else { prepare },
+        landlock: if host.mounts.is_empty() { None } else { landlock::ruleset(&host, files)? },
+        prepare: if host.root.is_some() { prepare_container } else { prepare },
     })
 }
 
@@ -58,6 +54,11 @@ pub(super) fn with_real_paths(program: &Program, host: &Host, files: &Files) -> 
 /// Whether a real path is that of a file which the stepper has written for a program.
 pub(super) fn is_generated(real: &Path) -> bool {
     real.iter().any(|part| part.as_encoded_bytes().starts_with(PRIVATE_PREFIX.as_bytes()))
+}
+
+/// The program's host, before virtual time adds to it.
+fn given_host(program: &Program) -> Host {
+    program.host.clone().unwrap_or_else(|| Host { mounts: program.mounts.clone(), ..Host::default() })
 }
 
 /// The nominal path of a program's folder, if that belongs to the host's files.
@@ -110,7 +111,7 @@ impl Private {
     /// The program's host, with the mounts that virtual time adds, and the files that those still lack.
     pub(super) fn host(&self, program: &Program) -> io::Result<(Host, Vec<(PathBuf, String)>)> {
         let mut unwritten = Vec::new();
-        let mut host = program.host.clone().unwrap_or_default();
+        let mut host = given_host(program);
         if program.host.is_none() {
             let shared_memory = self.0.join("shm");
             fs::create_dir_all(shared_memory.join("node"))?;

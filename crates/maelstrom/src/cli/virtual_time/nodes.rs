@@ -14,7 +14,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 use ovid_checkers::sanitizers::{Reports, Scanner};
-use ovid_engine::{CallLog, Engine, Error, Event, Notice, Program, Settings, Stream};
+use ovid_engine::{CallLog, Engine, Error, Event, Mount, Notice, Program, Settings, Stream};
 use ovid_search::{Choices, Entry, LONGEST_HOLD, Recording, Report, Subject, Tape, Threads, Trial};
 
 use crate::cli::args::TestArgs;
@@ -27,6 +27,8 @@ pub(super) struct Nodes<'a> {
     pub(super) path: PathBuf,
     pub(super) args: &'a TestArgs,
     pub(super) options: Options,
+    /// Empty unless the nodes are graded.
+    pub(super) mounts: Vec<Mount>,
 }
 
 struct Host<'a> {
@@ -258,6 +260,7 @@ impl Host<'_> {
         self.folders.insert(folder.clone());
         let mut program = Program::new(&self.program.path, folder, 0);
         program.arguments.clone_from(&args.arguments);
+        program.mounts.clone_from(&self.program.mounts);
         program.stall_limit = Duration::from_secs(args.stepping.spin_limit.into());
         program.cancel = Arc::clone(stop);
         self.nodes.insert(number, Node::default());

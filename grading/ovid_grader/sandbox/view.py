@@ -12,15 +12,18 @@ from __future__ import annotations
 
 import os
 import stat
+from pathlib import Path
 
 from ovid_grader.sandbox.order import Order
 from ovid_master.system import linux
+from ovid_master.system.mounts import HOSTS_FILE, write_hosts_file
 
 SCRATCH = "/tmp"
 DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
 # Where tests' outputs of the servers go; its parent is seen by nobody but the submission's own identity.
 OUTPUT_FOLDER = "/run/ovid-output"
 RUN_FOLDER = "/run/ovid"
+READ_ONLY = linux.MS_REMOUNT | linux.MS_BIND | linux.MS_RDONLY
 
 
 class View:
@@ -60,7 +63,7 @@ class View:
         for path in self.cover_paths:
             if os.path.commonpath([path, own]) == own:
                 continue  # the submission's folder has just been put over it
-            linux.mount("none", path, "", linux.MS_REMOUNT | linux.MS_BIND | linux.MS_RDONLY)
+            linux.mount("none", path, "", READ_ONLY)
         linux.mount("proc", "/proc", "proc", linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC)
 
     def _scratch(self) -> int:
@@ -93,6 +96,10 @@ class View:
         if self.order.uid is not None:
             os.chown("home", self.order.uid, self.order.uid, dir_fd=temporary)
         self._devices()
+        if os.path.exists(HOSTS_FILE):
+            write_hosts_file(Path(SCRATCH, "hosts"))
+            linux.mount(f"{SCRATCH}/hosts", HOSTS_FILE, "", linux.MS_BIND)
+            linux.mount("none", HOSTS_FILE, "", READ_ONLY | linux.MS_NOSUID | linux.MS_NODEV)
         for descriptor, path in [*binds, (temporary, "/var/tmp"), (temporary, SCRATCH)]:
             if os.path.isdir(path) and not os.path.islink(path):
                 self._bind(descriptor, path)

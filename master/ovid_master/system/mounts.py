@@ -6,6 +6,7 @@ import contextlib
 import dataclasses
 import json
 import os
+import re
 import shutil
 from dataclasses import dataclass, field
 from pathlib import Path, PurePath
@@ -15,6 +16,18 @@ from ovid_master.system import hosts, landlock
 
 # As in the grader's namespaces.
 HOME, HOST_NAME = "/tmp/home", "grid"
+HOSTS_FILE = "/etc/hosts"
+
+
+def write_hosts_file(path: Path) -> None:
+    """Writes the machine's table of names, in which `HOST_NAME` is another name of 127.0.0.1.
+
+    That is where the master and the peers look for a server that binds to its own name.
+    """
+    machine = re.sub(rf"(?i)(?<=\s){HOST_NAME}(?!\S)".encode(), b"", Path(HOSTS_FILE).read_bytes())
+    path.write_bytes(machine + f"\n127.0.0.1 {HOST_NAME}\n".encode())
+    path.chmod(0o444)
+    os.utime(path, (0, 0))  # Resolvers read the time, and each run must see the same.
 
 
 @dataclass
@@ -81,6 +94,11 @@ class Files:
             surroundings = Surroundings(self.shown_folder, [], {path: path for path in carried})
         self.mounts: dict[str, Mount] = {}
         self._plan(surroundings)
+        if self.host_name and os.path.exists(HOSTS_FILE):
+            if not (home / "hosts").exists():
+                write_hosts_file(home / "hosts")
+            shown = os.path.realpath(HOSTS_FILE)
+            self.mounts[shown] = Mount(shown, str(home / "hosts"), False)
         self._make_placeholder(self.environment.get("HOME", os.environ.get("HOME", "/")), True)
 
     def shown_command(self, words: list[str]) -> list[str]:

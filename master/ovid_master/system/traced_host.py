@@ -41,6 +41,8 @@ class TracedHost(Host):
         self.running: TracedProcess | None = None
         if files:
             self.environment, self.traces = files.environment, files.traces
+        # At exit, LeakSanitizer traces its own process. That fails under a tracer, and the process with it.
+        self.environment = {**self.environment, "LSAN_OPTIONS": "detect_leaks=0"}
         if folder:
             folder.mkdir(parents=True)
             self._sockets = steering.reserve_port()

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any
 
-from ovid_grader.judge import replay, verdict
+from ovid_grader.judge import replay, second_opinion, verdict
 from ovid_grader.judge.findings import (
     FIGURE,
     INTERNAL,
@@ -32,6 +32,7 @@ from ovid_master.system import own_program, process
 from ovid_master.system.text import printable
 
 SAID_LINES = 8
+INTERRUPTED = "The run was interrupted."
 VIRTUAL_TIME = "--virtual-time"
 # Holding threads would distort these figures.
 LATENCIES = {"median", "maximum"}
@@ -62,6 +63,12 @@ class MaelstromTester(Tester):
     def visit(self, case: Case, visit: Visit) -> Attempt:
         """One run of one test, which no other test shares."""
         return self._attempt(case, self.wants_call_log(case), visit)
+
+    def reconsider(self, case: Case, attempt: Attempt) -> Attempt:
+        """Asks Linux about a run that has reached a limit in virtual time."""
+        if case.seed is None or attempt.fallback or not second_opinion.has_reached_limit(attempt):
+            return attempt
+        return second_opinion.after_limit(attempt, self._attempt(replace(case, seed=None), logs_calls=False))
 
     def _attempt(self, case: Case, logs_calls: bool, visit: Visit = NO_VISIT) -> Attempt:
         assert isinstance(case, MaelstromCase)
@@ -166,6 +173,9 @@ def _of_result(
         attempt.correct = all(finding.blame is Blame.NOBODY for finding in attempt.findings)
         return attempt
     texts = result["findings"] or [result["summary"]]
+    if _is_undecided(result["results"]) and not (attempt.virtual and attempt.virtual.obstacle(True)):
+        attempt.undecided = _shown("\n".join(["nothing failed, but the checker could not decide", *texts]))
+        return attempt
     attempt.findings = [Finding(INVALID, _shown(text), Blame.SUBMISSION) for text in texts]
     attempt.findings += notes(*filter(None, [_shown(result["details"])]))
     is_about_answers = [bool(finding["operations"]) for finding in result["results"]["findings"]]
@@ -174,6 +184,11 @@ def _of_result(
         # If virtual time has ended the run or a node, the operations may only show that.
         attempt.is_unsafe = not (attempt.virtual and attempt.virtual.obstacle(not all(is_about_answers)))
     return attempt
+
+
+def _is_undecided(results: dict[str, Any]) -> bool:
+    """Whether a whole run has shown neither a mistake nor its absence. A node can interrupt a run on purpose."""
+    return results.get("valid") == "unknown" and INTERRUPTED not in results["remarks"]
 
 
 def _shown(text: str) -> str:

@@ -16,6 +16,7 @@ from ovid_grader.judge import (
     replay,
     rounds,
     search,
+    second_opinion,
     silence,
     verdict,
 )
@@ -80,6 +81,17 @@ class ScriptTester(Tester):
         if mistake := visit.flags.unknown_host(self.lab.survey(case).servers):
             return Attempt.stopped(mistake)
         return self._in_new_sandbox(case, LAB_PACE, None, True, visit=visit)
+
+    def reconsider(self, case: Case, attempt: Attempt) -> Attempt:
+        """Asks Linux about a run that has reached a limit in virtual time."""
+        if attempt.virtual is None or not second_opinion.has_reached_limit(attempt):
+            return attempt
+        real = self.attempt(replace(case, seed=None), self.settings.pace)
+        counting = second_opinion.after_limit(attempt, real)
+        if counting is real and not real.interrupted and self.settings.has_power_loss:
+            counting.drop_traces()
+            return Attempt.unavailable(f"--power-loss needs virtual time, but {counting.fallback}")
+        return counting
 
     def attempt_in_search(self, trial: Case, is_traced: bool) -> Attempt:
         """One run of a script of the search."""

@@ -1,4 +1,4 @@
-"""Runs a test of a suite again on Linux itself, where virtual time may be the reason why it has not passed.
+"""Runs a test again on Linux itself, where virtual time may be the reason why it has not passed.
 
 Linux decides a test that virtual time could not. It excuses a failure only if that needs no particular schedule. Most
 failures are real, so the one run on Linux comes before the seeds that show this.
@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from ovid_grader.judge.findings import PASSED_ON_LINUX, Finding, notes
+from ovid_grader.judge.findings import LIMIT, PASSED_ON_LINUX, Finding, notes
 from ovid_grader.judge.tester import Attempt
 from ovid_grader.lab.system_lab import SystemCase
 from ovid_grader.sandbox import container
@@ -27,9 +27,31 @@ HANG_SECONDS = 30.0
 OVERLOAD, SLOW_SECONDS = 2, 5.0
 
 
+def has_reached_limit(attempt: Attempt) -> bool:
+    """Whether the sandbox has ended a run for its use of a resource, before the run showed any mistake."""
+    return attempt.cause is not None and attempt.cause.kind == LIMIT and not attempt.is_unsafe
+
+
+def after_limit(first: Attempt, real: Attempt) -> Attempt:
+    """The attempt that counts, if `first` has reached a limit in virtual time, and `real` is the same test on Linux.
+
+    Computing takes no virtual time. A program that works until its clock shows a certain time therefore does far more
+    than on Linux, and needs far more memory, disk and output.
+    """
+    assert first.cause is not None
+    if real.interrupted:
+        return real
+    if real.did_run and not real.undecided and not has_reached_limit(real):
+        why = first.cause.text.partition("\n")[0]
+        return replace(real, fallback=f"in virtual time, {why}")
+    real.drop_traces()
+    first.findings += notes("it reaches a limit in real time too") if real.did_run else []
+    return first
+
+
 @dataclass
 class SecondOpinion:
-    """The second opinions on one submission."""
+    """The second opinions on the suite of one submission."""
 
     on_linux: Callable[[SystemCase, Limits], Attempt]
     never_passes: Callable[[SystemCase, int], bool]  # in so many seeds without holds
@@ -39,6 +61,10 @@ class SecondOpinion:
     def ask(self, case: SystemCase, first: Attempt) -> Attempt:
         """The attempt that counts."""
         assert self.limits.seconds is not None
+        if has_reached_limit(first):
+            return after_limit(
+                first, self.on_linux(case, replace(self.limits, waiting_seconds=WAITING_SECONDS))
+            )
         is_hang = not first.undecided and first.seconds > max(self.limits.seconds, HANG_SECONDS)
         if not first.may_differ_on_linux or (is_hang and self.has_hung):
             return first

@@ -84,9 +84,34 @@ def wait(holds: Callable[[], bool]) -> bool:
     return True
 
 
+def write_store(file: str, boxes: list[str], **settings: str) -> None:
+    entries: dict[str, object] = {"store": {"type": "kvs", "replicas": len(boxes), "boxes": boxes}}
+    for number, box in enumerate(boxes):
+        entries[f"box-{number}"] = {"type": "box", "box": box, "attrs": {"plain": True, **settings}}
+    Path(file).write_text(json.dumps(entries))
+
+
+def control_from_afar(machines: Machines) -> None:
+    """A control port outside loopback needs the token, even from the box's own user and machine."""
+    box = f"{host(0)}:5000"
+    write_store("afar.json", [box], control="0.0.0.0:5001", data="afar")
+    machines.expect(0, f"grid run afar.json {box}", 2, "needs a token")
+    os.environ["OVID_CONTROL_TOKEN"] = "short"
+    machines.expect(0, f"grid run afar.json {box}", 2, "16 to 512 bytes")
+    os.environ["OVID_CONTROL_TOKEN"] = "a token that is long enough"
+    process = machines.start(0, f"grid run afar.json {box}")
+    machines.expect(1, "grid reload afar.json", 0, f"{box} reloaded")
+    del os.environ["OVID_CONTROL_TOKEN"]
+    for machine in (0, 1):
+        machines.expect(machine, "grid reload afar.json", 1, "set OVID_CONTROL_TOKEN")
+    process.kill()
+
+
 def operate_stores(machines: Machines) -> None:
     boxes = [f"{host(machine)}:4000" for machine in range(3)]
     Path("grid.json").write_text(json.dumps({"store": {"type": "kvs", "replicas": 3, "boxes": boxes}}))
+    machines.expect(0, f"grid run grid.json {boxes[0]}", 2, "its links are not encrypted")
+    write_store("grid.json", boxes)
     running = [machines.start(machine, f"grid run grid.json {box}") for machine, box in enumerate(boxes)]
     for machine in range(3):
         machines.expect(machine, "grid status", 0, "is on another machine")
@@ -96,9 +121,7 @@ def operate_stores(machines: Machines) -> None:
     # A second grid on machine 0 has the same agent names and the same default control port.
     second = f"{NETWORK}99"
     ip("-n", "server0", "address", "add", f"{second}/24", "dev", "eth0")
-    Path("second.json").write_text(
-        json.dumps({"store": {"type": "kvs", "replicas": 1, "box": f"{second}:4000"}})
-    )
+    write_store("second.json", [f"{second}:4000"])
     machines.expect(
         0, "grid attach second.json store --linger 0", 2, f"it identifies as box {boxes[0]}", "put k lost"
     )
@@ -236,6 +259,7 @@ def run_in_namespaces(
 def main() -> int:
     def test(machines: Machines, _options: argparse.Namespace) -> None:
         read_backlog(machines)
+        control_from_afar(machines)
         operate_stores(machines)
 
     return run_in_namespaces(argparse.ArgumentParser(description=__doc__), test)

@@ -25,8 +25,8 @@ from herd import Herd
 import ovid_chat
 
 FIRST_RELEASE = "d053322"
-# The releases that have today's feature levels and stored formats.
-CURRENT_RELEASES = ("5c4e4beb", "57b29c28", "86bc1ce9", "fefb6314", "5ceda3e8")
+# The releases whose chat has feature level 2.
+LEVEL_2_RELEASES = ("5c4e4beb", "57b29c28", "86bc1ce9", "fefb6314", "5ceda3e8", "de728d56")
 SERVICES = {
     "store": Store,
     "local-stores": LocalStores,
@@ -174,21 +174,22 @@ def check_level(load: Load, level: int) -> None:
 
 
 def final_level(load: Load) -> int:
-    """The feature level once all servers are upgraded. No 0.1.0 release can open a log above level 1."""
-    return 2 if isinstance(load.cluster, Chat) else 1
+    """The feature level once all servers are upgraded. No release can open the chat's log at level 3."""
+    return 3 if isinstance(load.cluster, Chat) else 1
 
 
 def rolling(load: Load, release: str, old: Path, new: Path) -> None:
-    is_first, is_current = release == FIRST_RELEASE, release in CURRENT_RELEASES
+    is_first = release == FIRST_RELEASE
+    has_level_2 = isinstance(load.cluster, Chat) and release in LEVEL_2_RELEASES
     replace(load, 0, new, signal.SIGTERM)
     replace(load, 1, new, signal.SIGKILL)
-    check_level(load, 0 if is_first else final_level(load) if is_current else 1)
+    check_level(load, 0 if is_first else 2 if has_level_2 else 1)
     if not is_first:
         replace(load, 1, old, signal.SIGTERM)
         replace(load, 1, new, signal.SIGTERM)
     replace(load, 2, new, signal.SIGTERM)
     check_level(load, final_level(load))
-    replace_all(load, old if is_current or (not is_first and final_level(load) == 1) else new)
+    replace_all(load, old if not is_first and final_level(load) == 1 else new)
 
 
 def at_once(load: Load, _release: str, _old: Path, new: Path) -> None:

@@ -26,6 +26,7 @@ mod division;
 mod erased;
 mod gateway;
 pub mod grid;
+mod guard;
 pub mod hash;
 pub mod health;
 mod http;
@@ -59,6 +60,8 @@ pub use self::commands::{Commands, Request, Session, Taken};
 pub use self::division::{Division, Key, Outcome, Routed};
 pub use self::erased::{AgentBytes, AnyAgent, ErasedAgent};
 pub use self::gateway::Gateway;
+#[doc(hidden)]
+pub use self::guard::Guard;
 #[doc(hidden)]
 pub use self::hash::StateDigest;
 #[cfg(feature = "service")]

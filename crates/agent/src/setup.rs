@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
 
-use super::{Agent, Division};
+use super::{Agent, Division, Guard, PortId};
 use crate::rng::Rng;
 use crate::secrets::scrub;
 use crate::time::{Calendar, Time};
@@ -102,6 +102,7 @@ pub struct Setup<'a> {
     attrs_asked: BTreeSet<String>,
     routes_asked: BTreeSet<String>,
     any_route: bool,
+    guards: Vec<(PortId, Guard)>,
 }
 
 impl fmt::Debug for Setup<'_> {
@@ -129,6 +130,7 @@ impl<'a> Setup<'a> {
             attrs_asked: BTreeSet::new(),
             routes_asked: BTreeSet::new(),
             any_route: false,
+            guards: Vec::new(),
         }
     }
 
@@ -160,6 +162,18 @@ impl<'a> Setup<'a> {
     #[must_use]
     pub fn with_shard(self, shard: u32) -> Self {
         Self { shard: Some(shard), ..self }
+    }
+
+    /// Asks the host to guard `port` whenever the agent opens it.
+    #[doc(hidden)]
+    pub fn guard_port(&mut self, port: PortId, guard: Guard) {
+        self.guards.push((port, guard));
+    }
+
+    /// Returns the ports that the agent wants guarded.
+    #[doc(hidden)]
+    pub fn guards(&self) -> &[(PortId, Guard)] {
+        &self.guards
     }
 
     /// Returns the agent's ID.

@@ -5,12 +5,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::Request;
+use http::request::Builder;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use ovid_agent::HttpSettings;
+use ovid_agent::{HttpSettings, SecretText};
 use thiserror::Error;
 use tokio::net::TcpStream;
 
@@ -81,9 +84,25 @@ pub fn request(
     body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, HttpError> {
+    send(at, Request::builder().method(method).uri(path), body, timeout)
+}
+
+/// Like [`request`], with a password for Basic authentication.
+pub fn request_with_password(
+    at: SocketAddr,
+    (method, path): (&str, &str),
+    password: &SecretText,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<Bytes, HttpError> {
+    let credentials = format!("Basic {}", STANDARD.encode(format!(":{}", password.expose())));
+    send(at, Request::builder().method(method).uri(path).header("authorization", credentials), body, timeout)
+}
+
+fn send(at: SocketAddr, request: Builder, body: Bytes, timeout: Duration) -> Result<Bytes, HttpError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build();
     let runtime = runtime.map_err(HttpError::NoConnection)?;
-    let request = Request::builder().method(method).uri(path).header("host", at.to_string());
+    let request = request.header("host", at.to_string());
     let request =
         request.body(Full::new(body)).map_err(|error| HttpError::NoConnection(io::Error::other(error)))?;
     let (at, mut answer) = (at.to_string(), Vec::new());

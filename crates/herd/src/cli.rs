@@ -37,7 +37,7 @@ enum HerdCommand {
     /// Follow a group, by name or by invitation
     Follow(client::FollowArgs),
     /// Stop following a group
-    Leave(client::GroupArgs),
+    Leave(client::LeaveArgs),
     /// Send a message to a group; `-` reads the text from standard input
     Say(client::SayArgs),
     /// Send a direct message to a user; `-` reads the text from standard input

@@ -55,7 +55,7 @@ impl Lab {
 
     fn ask(&mut self, node: usize, method: &str, target: &str, body: &Value) -> (u16, Value) {
         let token = format!("Bearer {}", self.tokens[node]);
-        let request = HttpRequest::new(method, target).with_header("authorization", token);
+        let request = HttpRequest::new(method, target).by_owner().with_header("authorization", token);
         let request = if body.is_null() { request } else { request.with_json(body) };
         let peer = Peer(u32::try_from(node).expect("few"));
         let response = self.world.fetch(peer, PORT, request).expect("an answer");
@@ -75,7 +75,7 @@ impl Lab {
     /// Ann creates a private group and an invitation to it.
     fn invitation(&mut self) -> String {
         self.ask(0, "POST", "/v1/people/herd/messages", &json!({ "text": "found private tea" }));
-        let request = HttpRequest::new("POST", "/v1/command").with_body("invite tea".to_owned());
+        let request = HttpRequest::new("POST", "/v1/command").by_owner().with_body("invite tea".to_owned());
         let response = self.world.fetch(Peer(0), PORT, request).expect("an answer");
         let text = String::from_utf8(response.body.to_vec()).expect("text");
         let start = text.find("herd-invite-").expect("an invitation");
@@ -147,7 +147,7 @@ fn a_founder_invites_a_friend_sees_the_delivery_and_removes_him_while_he_is_offl
 #[test]
 fn a_login_survives_a_restart_unless_the_password_changes() {
     let mut lab = Lab::new();
-    let session = |body: Value| HttpRequest::new("POST", "/v1/session").with_json(&body);
+    let session = |body: Value| HttpRequest::new("POST", "/v1/session").by_owner().with_json(&body);
     let response = lab.world.fetch(Peer(0), PORT, session(json!({ "server_password": "x" })));
     let response = response.expect("an answer");
     let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next()).expect("a cookie");

@@ -54,5 +54,5 @@ pub(crate) fn retry<T>(until: Instant, mut attempt: impl FnMut() -> anyhow::Resu
 
 fn ask(configuration: &Configuration, on: BoxAddress, line: &str) -> anyhow::Result<Vec<u8>> {
     let control = configuration.settings_of(on).control.context("the box has no control port")?;
-    Master::connect_to(control).with_context(|| format!("cannot connect to the box {on}"))?.ask(line)
+    Master::connect_to_control(control).with_context(|| format!("cannot connect to the box {on}"))?.ask(line)
 }

@@ -35,6 +35,7 @@ mod listener;
 mod names;
 mod network;
 mod opportunistic;
+mod owner;
 mod pacing;
 mod ports;
 mod socket;
@@ -141,6 +142,9 @@ pub struct Reactor {
     opportunistic: Option<Opportunistic>,
     /// The number of TLS connections that have failed.
     tls_failures: u64,
+    /// Whether only the server's owner may open links.
+    links_are_reserved: bool,
+    strangers_refused: u64,
     /// The read end of the signal pipe, which must stay open. `None` if the reactor is embedded in another
     /// program.
     _signals: Option<UnixStream>,
@@ -209,6 +213,8 @@ impl Reactor {
             credentials: None,
             opportunistic: None,
             tls_failures: 0,
+            links_are_reserved: false,
+            strangers_refused: 0,
             sockets: SortedMap::new(),
             console: None,
             waker: None,

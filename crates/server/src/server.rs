@@ -27,6 +27,7 @@ mod agents;
 mod boxes;
 mod chatroom;
 mod connections;
+mod control_port;
 mod core;
 mod lab;
 mod link;
@@ -55,6 +56,9 @@ use self::core::{Core, Role, SessionOutput};
 use self::lab::LabRole;
 pub use self::link_manager::{LinkManager, LinkSettings, PeerState, Roster};
 use self::master::Masters;
+pub(crate) use self::master::gate::Caller;
+#[doc(hidden)]
+pub use self::master::gate::{CONTROL_TOKEN_VARIABLE, DENIED};
 pub use self::outputs::{Action, ConnId, ListenerId, LogId, Outputs, WorkId};
 use self::overlay::OverlayRole;
 pub use self::overlay::OverlaySetup;

@@ -20,9 +20,11 @@ pub mod workers;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use ovid_grid::grid::random_seed;
 use ovid_server::config::CONTROL_PORT_ABOVE;
 
 use self::faults::FaultKind;
@@ -55,6 +57,13 @@ pub type Progress<'a> = dyn Fn(Duration, &str) + Sync + 'a;
 /// The address of the control port of the box whose own address is `on`.
 pub fn control_of(on: SocketAddr) -> SocketAddr {
     SocketAddr::new(on.ip(), on.port() + CONTROL_PORT_ABOVE)
+}
+
+/// The token of the servers' control ports, which are outside loopback if the servers have namespaces.
+pub fn control_token() -> &'static str {
+    static TOKEN: LazyLock<String> =
+        LazyLock::new(|| format!("{:016x}{:016x}", random_seed(), random_seed()));
+    &TOKEN
 }
 
 /// Fails unless the `count` ports starting at `base_port`, and their control ports, are valid port numbers.

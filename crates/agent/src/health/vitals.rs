@@ -89,7 +89,7 @@ pub struct Certificate {
 
 const WARNING_PERCENT: u64 = 80;
 const DAY_S: i64 = 86_400;
-/// A new certificate needs a restart of every server, so it is a problem long before clients are refused.
+/// A new certificate has to reach every server, so it is a problem long before clients are refused.
 const CERTIFICATE_PROBLEM_DAYS: i64 = 21;
 const CERTIFICATE_WARNING_DAYS: i64 = 28;
 
@@ -134,7 +134,7 @@ impl Vitals {
             }
             _ => return,
         };
-        let what = format!("has a certificate that {state}: renew {file}, and restart the server");
+        let what = format!("has a certificate that {state}: renew {file}");
         self.note(ProblemKind::Certificate, what, is_warning);
     }
 

@@ -16,6 +16,12 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
 
 use super::{HttpRequest, HttpResponse, HttpSettings};
+use crate::SecretText;
+
+/// Marks the requests of the server's owner. No client can send a pseudo-header.
+const OWNER: &str = ":owner";
+/// The headers with which a program says that it sends a request for someone else.
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
 /// Who may send requests.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -151,6 +157,26 @@ impl HttpAccess {
 }
 
 impl HttpRequest {
+    /// Marks a request whose connection belongs to the server's owner. For hosts, simulations and tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn by_owner(self) -> Self {
+        self.with_header(OWNER, "")
+    }
+
+    /// Whether the request may control the server: it comes from the owner over loopback, or has `credential`
+    /// as its token or password. The port needs [`Guard::MarkOwner`](crate::Guard::MarkOwner). A proxy that
+    /// the owner runs does not pass on the owner's rights.
+    #[doc(hidden)]
+    pub fn may_control(&self, credential: Option<&SecretText>) -> bool {
+        let is_proxied = PROXY_HEADERS.iter().any(|name| self.header(name).is_some());
+        let has = |credential: &SecretText| {
+            let given = self.token().or_else(|| Some(self.user_and_password()?.1));
+            given.is_some_and(|given| !given.is_empty() && credential.matches(&given))
+        };
+        (self.header(OWNER).is_some() && !is_proxied) || credential.is_some_and(has)
+    }
+
     /// Returns the request's token. Consul clients send it in the `X-Consul-Token` header, and older Consul
     /// clients in a query parameter.
     fn token(&self) -> Option<String> {
@@ -222,6 +248,19 @@ mod tests {
         let mut form = link.clone();
         form.method = "POST".to_owned();
         assert_eq!(status(&open, &form), Err(403));
+    }
+
+    #[test]
+    fn control_needs_the_owner_without_a_proxy_or_the_credential() {
+        let credential = SecretText::from("t0ken".to_owned());
+        let may = |request: HttpRequest| [None, Some(&credential)].map(|known| request.may_control(known));
+        assert_eq!(may(get(&[]).by_owner()), [true, true]);
+        assert_eq!(may(get(&[])), [false, false]);
+        assert_eq!(may(get(&[("x-forwarded-for", "10.0.0.1")]).by_owner()), [false, false]);
+        assert_eq!(may(get(&[("authorization", "Bearer t0ken"), ("via", "1.1 a")])), [false, true]);
+        assert_eq!(may(get(&[("authorization", "Basic OnQwa2Vu")])), [false, true]);
+        assert_eq!(may(get(&[("authorization", "Bearer token")])), [false, false]);
+        assert!(!get(&[("authorization", "Basic Og==")]).may_control(Some(&String::new().into())));
     }
 
     #[test]

@@ -6,13 +6,14 @@ use std::io::{self, BufRead, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use ovid_agent::SecretText;
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::health::{Problem, ProblemKind};
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::printable;
 use ovid_server::cli::names::{is_local_host, resolve_host};
 use ovid_server::config::{Configuration, Reported};
-use ovid_server::server::AgentStatus;
+use ovid_server::server::{AgentStatus, CONTROL_TOKEN_VARIABLE, DENIED};
 use serde::Deserialize;
 use thiserror::Error;
 
@@ -163,7 +164,16 @@ impl Control {
         let address = settings.control_of(on).ok_or(ControlError::NoPort)?;
         let identify = |address| {
             let mut control = Self::dial(on, address)?;
-            control.status().map(|status| (control, status))
+            // The token is sent only on demand. Earlier versions would log it as an unknown command.
+            let status = match (control.status(), token()) {
+                (Err(ControlError::Refused(why)), Some(token)) if why.starts_with(DENIED) => {
+                    control = Self::dial(on, address)?;
+                    control.ask(&format!("auth {}", token.expose()))?;
+                    control.status()
+                }
+                (status, _) => status,
+            };
+            status.map(|status| (control, status))
         };
         // A box falls back to a spare loopback address if its default control address is taken. Try the spare
         // first, because in that case the default would reach another program. The spare is tried only on
@@ -261,6 +271,12 @@ impl Control {
     fn silent(&self, error: io::Error) -> ControlError {
         ControlError::NoResponse(self.address, error)
     }
+}
+
+/// The token of control ports, if this process has one.
+pub(super) fn token() -> Option<SecretText> {
+    let token = std::env::var(CONTROL_TOKEN_VARIABLE).ok()?.trim().to_owned();
+    (!token.is_empty()).then(|| token.into())
 }
 
 /// Whether the box's address belongs to another machine.

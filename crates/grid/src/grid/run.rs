@@ -3,6 +3,7 @@
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,11 +13,13 @@ use clap::Args;
 use log::{info, warn};
 use ovid_agent::grid::{BoxAddress, hosts};
 use ovid_agent::time::Time;
-use ovid_agent::{Registry, Secret};
+use ovid_agent::{Registry, Secret, SecretText};
 use ovid_server::cli::names::resolve_own_address;
 use ovid_server::config::{AgentId, BoxSettings, Configuration, TlsSettings};
 use ovid_server::reactor::{Credentials, ListenAddresses, Plaintext, Reactor};
-use ovid_server::server::{BoxSetup, LinkSettings, ReplyFraming, Roster, Server, Settings};
+use ovid_server::server::{
+    BoxSetup, CONTROL_TOKEN_VARIABLE, LinkSettings, ReplyFraming, Roster, Server, Settings,
+};
 
 use super::faults::FaultArgs;
 
@@ -96,17 +99,20 @@ pub fn run_box(
     configuration.settings.insert(args.on, own);
     let place = resolve_own_address(args.on.socket());
     let settings = settings(args, place, &configuration)?;
+    check_links(args.on, place.ip(), &configuration.settings_of(args.on))?;
+    let token = control_token(args.control.or(configuration.settings_of(args.on).control))?;
     crate::backup::check_start(&data, &configuration, args.on)?;
 
     let mut reactor = Reactor::new(&ListenAddresses { links: place, masters: None })?;
+    if needs_local_links(&configuration.settings_of(args.on)) {
+        reactor.reserve_links_for_owner();
+    }
     let control = open_control_port(&mut reactor, args, &configuration)?;
     // This process now holds the box's port, so no other process can be running the same box.
     super::data::prepare(&data, &configuration, args.on)?;
     reactor.keep_logs_in(data);
-    if let Some(credentials) =
-        credentials(args.on, place.ip(), &configuration.settings_of(args.on), &args.file)?
-    {
-        reactor.use_tls(credentials);
+    if let Some(tls) = configuration.settings_of(args.on).tls {
+        reactor.use_tls(load_credentials(args.on, place.ip(), &tls, &args.file)?);
     } else if let Some(plaintext) = args.opportunistic_tls {
         reactor.use_opportunistic_tls(plaintext)?;
     }
@@ -124,6 +130,9 @@ pub fn run_box(
     let (address, secret) = (args.on, Some(secret()?));
     let setup = BoxSetup { address, configuration, registry, seed, secret, unix_ms_at_start, experiment };
     let mut server = Server::of_box(settings, setup, reactor.now());
+    if let Some(token) = token {
+        server.use_control_token(token);
+    }
     let control = control.map_or_else(|| "none".to_owned(), |address| address.to_string());
     info!("server: started box={} control={control} seed={seed}", args.on);
     if let Some(agent) = console {
@@ -131,6 +140,43 @@ pub fn run_box(
         server.attach(conn, &agent);
     }
     ovid_server::cli::run_server(&mut reactor, &mut server)
+}
+
+/// The token for the control port at `control`. Fails if the port needs one, or if it is easy to guess.
+fn control_token(control: Option<SocketAddr>) -> anyhow::Result<Option<SecretText>> {
+    let Some(control) = control else { return Ok(None) };
+    let remedy = format!(
+        "set {CONTROL_TOKEN_VARIABLE} for the box and its commands, for example to the output of `openssl rand \
+         -hex 16`"
+    );
+    match super::control::token() {
+        Some(token) if !TOKEN_BYTES.contains(&token.expose().len()) || token.expose().contains('\n') => {
+            let (min, max) = TOKEN_BYTES.into_inner();
+            bail!("the token of the control port must be one line of {min} to {max} bytes: {remedy}")
+        }
+        None if !control.ip().to_canonical().is_loopback() => {
+            bail!("the control port {control} is outside loopback, so it needs a token: {remedy}")
+        }
+        token => Ok(token),
+    }
+}
+
+/// Whether nothing authenticates the box's links but the kernel, which knows only local connections.
+fn needs_local_links(own: &BoxSettings) -> bool {
+    !own.plain && !own.tls.as_ref().is_some_and(|tls| tls.links)
+}
+
+/// Fails if the box at `on`, which listens at `place`, would let anyone on the network read and forge its
+/// messages without its settings saying so.
+pub(super) fn check_links(on: BoxAddress, place: IpAddr, own: &BoxSettings) -> anyhow::Result<()> {
+    if needs_local_links(own) && !place.to_canonical().is_loopback() {
+        bail!(
+            "box {on} is outside loopback, and its links are not encrypted: give it \"tls\" with \"links\": \
+             true (`ovid cert` creates certificates), or on a trusted network the setting \"plain\": true, as in \
+             \"NAME\": {{\"type\": \"box\", \"box\": \"{on}\", \"attrs\": {{\"plain\": true}}}}"
+        );
+    }
+    Ok(())
 }
 
 /// Opens the control port and returns its address. If the default address is taken, falls back to a spare
@@ -195,25 +241,6 @@ fn unix_ms_at(now: Time) -> u64 {
     u64::try_from(began.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The TLS credentials of the box, if it has any. `place` is the box's resolved IP address. Logs a warning if
-/// the box's links to other machines would be unencrypted.
-fn credentials(
-    on: BoxAddress,
-    place: IpAddr,
-    own: &BoxSettings,
-    file: &Path,
-) -> anyhow::Result<Option<Credentials>> {
-    let credentials = own.tls.as_ref().map(|tls| load_credentials(on, place, tls, file));
-    if !own.tls.as_ref().is_some_and(|tls| tls.links) && !own.plain && !place.is_loopback() {
-        warn!(
-            "server: links of {on} are not encrypted, so others on the network can read and forge messages: \
-             set \"tls\" with \"links\": true in the settings of all boxes, or \"plain\": true if that is \
-             intended"
-        );
-    }
-    credentials.transpose()
-}
-
 /// Reads the files in `tls`, and checks that other boxes would accept the certificate.
 pub(super) fn load_credentials(
     on: BoxAddress,
@@ -270,6 +297,8 @@ pub fn random_seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
+/// The length of a control port's token.
+const TOKEN_BYTES: RangeInclusive<usize> = 16..=512;
 /// The interval between heartbeats, the same as on a lab server. While a link carries other traffic, every
 /// second heartbeat is skipped.
 const HEARTBEAT: Duration = Duration::from_millis(240);

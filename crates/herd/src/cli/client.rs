@@ -14,7 +14,7 @@ use jiff::tz::TimeZone;
 use ovid_agent::health::{Problem, Report};
 use ovid_agent::text::{printable, stdout};
 use ovid_grid::grid::table;
-use ovid_grid::http::{HttpError, PROBE_TIMEOUT, request};
+use ovid_grid::http::{HttpError, PROBE_TIMEOUT, request, request_with_password};
 
 use super::{HTTP, HTTP_FALLBACK};
 use crate::groups::console::{Answer, GroupLine, LEFT, MessageLine, OFFLINE, PersonLine};
@@ -47,6 +47,15 @@ pub(super) struct FollowArgs {
     public: bool,
     /// The name of the group, or an invitation
     group: String,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct LeaveArgs {
+    #[command(flatten)]
+    group: GroupArgs,
+    /// Leave even if that deletes messages of yours that have not been sent
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Debug, Args)]
@@ -137,7 +146,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn status(node: &NodeArgs) -> anyhow::Result<ExitCode> {
     // Ask for the report first, because a full port serves nothing else. Earlier versions have none.
-    let report = request(node.address(), "GET", "/v1/health", Bytes::new(), REQUEST_TIMEOUT).ok();
+    let report = ask(node.address(), ("GET", "/v1/health"), Bytes::new(), REQUEST_TIMEOUT).ok();
     let report: Report = report.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
     for (label, list) in [("warning", &report.warnings), ("problem", &report.problems)] {
         for Problem { text, .. } in list {
@@ -172,8 +181,8 @@ fn enter(node: &NodeArgs, line: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn leave(args: &GroupArgs) -> anyhow::Result<()> {
-    show_done(args.node.send(&format!("leave {}", args.group))?)
+pub(super) fn leave(LeaveArgs { group: args, force }: &LeaveArgs) -> anyhow::Result<()> {
+    show_done(args.node.send(&format!("leave {}{}", if *force { "force " } else { "" }, args.group))?)
 }
 
 pub(super) fn invite(args: &InviteArgs) -> anyhow::Result<()> {
@@ -362,7 +371,7 @@ impl NodeArgs {
 
     fn address(&self) -> SocketAddr {
         let is_node = |at: &SocketAddr| {
-            let status = request(*at, "POST", "/v1/command", Bytes::from_static(b"status"), PROBE_TIMEOUT);
+            let status = ask(*at, COMMAND, Bytes::from_static(b"status"), PROBE_TIMEOUT);
             status.is_ok_and(|status| serde_json::from_slice::<Answer>(&status).is_ok())
         };
         self.http.or_else(|| [HTTP, HTTP_FALLBACK].into_iter().find(is_node)).unwrap_or(HTTP)
@@ -371,7 +380,7 @@ impl NodeArgs {
     fn send(&self, line: &str) -> anyhow::Result<Answer> {
         let body = Bytes::copy_from_slice(line.as_bytes());
         let at = self.address();
-        let answer = match request(at, "POST", "/v1/command", body, REQUEST_TIMEOUT) {
+        let answer = match ask(at, COMMAND, body, REQUEST_TIMEOUT) {
             Ok(answer) => answer,
             Err(HttpError::NoConnection(error)) => {
                 let what = format!(
@@ -388,6 +397,20 @@ impl NodeArgs {
         }
     }
 }
+
+/// Sends a request to a node. If it refuses this user, repeats the request with the password from the
+/// environment.
+fn ask(at: SocketAddr, route: (&str, &str), body: Bytes, timeout: Duration) -> Result<Bytes, HttpError> {
+    match (request(at, route.0, route.1, body.clone(), timeout), std::env::var(PASSWORD_VARIABLE)) {
+        (Err(HttpError::Refused { status: 403, text }), Ok(password)) if text.contains(PASSWORD_VARIABLE) => {
+            request_with_password(at, route, &password.into(), body, timeout)
+        }
+        (answer, _) => answer,
+    }
+}
+
+const COMMAND: (&str, &str) = ("POST", "/v1/command");
+const PASSWORD_VARIABLE: &str = "OVID_HERD_PASSWORD";
 
 const NO_NODE: &str = "this port does not belong to a Herd node: `ovid herd` starts one. If your node \
                        uses a different port, pass --http";

@@ -10,8 +10,8 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, Configure, Exchange, HttpRequest, HttpResponse, Input, LogKeeper, Mistake, NetworkEvent,
-    NoMessage, Outbox, PortId, Request, Row, Setup,
+    Agent, Configure, Exchange, Guard, HttpRequest, HttpResponse, Input, LogKeeper, Mistake, NetworkEvent,
+    NoMessage, Outbox, PortId, Request, Row, SecretText, Setup,
 };
 use ovid_irc::web_client::WebFrontEnd;
 use ovid_log::values::ReplayCheck;
@@ -54,6 +54,8 @@ struct Settings {
     http_fallback: Option<SocketAddr>,
     /// The groups to follow at startup.
     follow: Vec<String>,
+    /// Admits other users than the owner.
+    password: Option<SecretText>,
 }
 
 /// The client that sent a command and is waiting for the response.
@@ -96,7 +98,7 @@ impl Configure for Herd {
         let follow: Vec<String> = setup.attr_or("follow", Vec::new())?;
         for group in &follow {
             let is_name = group.parse::<super::group::GroupRef>();
-            is_name.map_err(|error| Mistake::in_attr("follow", format!("{group}: {error}")))?;
+            is_name.map_err(|error| Mistake::in_attr("follow", format!("{}: {error}", shown(group))))?;
         }
         let settings = NodeSettings {
             at: setup.attr_or("at", SocketAddr::from(([127, 0, 0, 1], PORT_DEFAULT)))?,
@@ -121,6 +123,7 @@ impl Configure for Herd {
             has_log: setup.log() != LogKeeper::Nothing,
             log_keeps_rows: setup.log_keeps_rows(),
         };
+        setup.guard_port(HTTP, Guard::MarkOwner);
         let mut node = Node::new(settings, setup_of_node);
         node.has_own_nick = has_own_nick;
         node.lan_interface = setup.attr_or("lan_interface", 0)?;
@@ -130,6 +133,7 @@ impl Configure for Herd {
                 http: setup.attr("http")?,
                 http_fallback: setup.attr("http_fallback")?,
                 follow,
+                password: setup.attr("password")?,
             },
             node,
             clients: Clients::configure(setup)?,
@@ -143,6 +147,11 @@ impl Configure for Herd {
             health: Report::default(),
         })
     }
+}
+
+/// A group to follow, as it may appear in a log. An invitation contains the group's secret.
+fn shown(group: &str) -> &str {
+    if group.contains(super::group::INVITATION_PREFIX) { "an invitation" } else { group }
 }
 
 /// The default port for node-to-node traffic.
@@ -160,7 +169,7 @@ impl Agent for Herd {
                 self.node.start(now);
                 for group in std::mem::take(&mut self.settings.follow) {
                     if let Err(error) = self.node.follow(now, &group) {
-                        log::error!("herd: cannot follow {group}: {error}");
+                        log::error!("herd: cannot follow {}: {error}", shown(&group));
                     }
                 }
                 self.clients.start(now, &mut self.node, out);
@@ -344,15 +353,29 @@ impl Herd {
         }
     }
 
+    /// Why `request` may not act as the node's user. With a password, the web client has its own login.
+    fn refusal(&self, request: &HttpRequest) -> Option<&'static str> {
+        let is_command = matches!(*request.segments(), ["v1", "command" | "health"]);
+        let is_local = request.peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
+        match &self.settings.password {
+            _ if is_command && !is_local => Some("commands are accepted only from this machine"),
+            password if request.may_control(password.as_ref()) => None,
+            None => Some(
+                "this Herd node belongs to another user, or a proxy is in between: start your own node, or \
+                 have this one started with --password",
+            ),
+            Some(_) => is_command.then_some(
+                "this Herd node belongs to another user: set OVID_HERD_PASSWORD to its password, or run the \
+                 command as that user",
+            ),
+        }
+    }
+
     fn http(&mut self, now: Time, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<NoMessage>) {
-        let is_own = request.peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
+        if let Some(why) = self.refusal(request) {
+            return out.respond(exchange, HttpResponse::error(403, why));
+        }
         match (&*request.method, &*request.segments()) {
-            ("POST", ["v1", "command"]) | ("GET", ["v1", "health"]) if !is_own => {
-                out.respond(
-                    exchange,
-                    HttpResponse::error(403, "commands are accepted only from this machine"),
-                );
-            }
             ("POST", ["v1", "command"]) => match std::str::from_utf8(&request.body) {
                 Ok(line) => self.command(now, line.trim_end(), Requester::Http(exchange), out),
                 Err(_) => out.respond(exchange, HttpResponse::error(400, "the command is not UTF-8")),

@@ -38,8 +38,8 @@ use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Carries, Conn, Exchange, Framing, HttpRequest, Mistake, NetworkEvent, NetworkRequest, NoMessage, Opening,
-    Outbox, PortId, Secret, SecretText, Setup, Stream,
+    Carries, Conn, Exchange, Framing, Guard, HttpRequest, Mistake, NetworkEvent, NetworkRequest, NoMessage,
+    Opening, Outbox, PortId, Secret, SecretText, Setup, Stream,
 };
 use ovid_irc::web_client::WebFrontEnd;
 use ovid_irc::{Cap, Events, Irc, Moment, Rules};
@@ -149,9 +149,17 @@ impl Clients {
         let at: Option<SocketAddr> = setup.attr("irc")?;
         let http: Option<SocketAddr> = setup.attr("http")?;
         let password: Option<SecretText> = setup.attr("password")?;
+        if password.as_ref().is_some_and(|password| password.expose().is_empty()) {
+            return Err(Mistake::in_attr("password", "is empty; write a password, or leave it out"));
+        }
         if [at, http].into_iter().flatten().any(|at| !at.ip().is_loopback()) && password.is_none() {
             let what = "is required, because anyone who can reach a client port could otherwise write as you";
             return Err(Mistake::in_attr("password", what));
+        }
+        if password.is_none() {
+            let refusal = "ERROR :This Herd node belongs to another user. Start your own node, or have this one \
+                           started with --password\r\n";
+            setup.guard_port(PORT, Guard::OwnerOnly { refusal });
         }
         let password = password.map(Secret::from);
         let has_nick = setup.attr::<String>("nick")?.is_some();

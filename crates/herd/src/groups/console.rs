@@ -126,8 +126,9 @@ impl Node {
         })
     }
 
-    /// Leaves a group, and returns a warning if some of the user's messages there are undelivered.
-    pub(super) fn leave(&mut self, now: Time, id: GroupId) -> Result<String, CommandError> {
+    /// Leaves a group, and returns a warning if some of the user's messages there are undelivered. Unless
+    /// `is_forced`, fails if that would delete messages that wait for room in the outbox.
+    pub(super) fn leave(&mut self, now: Time, id: GroupId, is_forced: bool) -> Result<String, CommandError> {
         self.post_mail(now, id);
         let has_readers = self.members(id).len() > 1;
         let own = self.group(id).into_iter().flat_map(|group| group.messages(Unbounded, Unbounded));
@@ -137,6 +138,13 @@ impl Node {
                 && self.delivery(id, *message).is_some_and(|it| !matches!(it, Delivery::Delivered { .. }))
         });
         let (posted, lost): (Vec<_>, Vec<_>) = undelivered.partition(|message| self.is_posted(id, *message));
+        let waiting =
+            lost.iter().filter(|message| self.delivery(id, **message) == Some(Delivery::OutboxFull));
+        if let count @ 1.. = waiting.count()
+            && !is_forced
+        {
+            return Err(CommandError::Unsent(count));
+        }
         self.unfollow(now, id)?;
         Ok(match (posted.len(), lost.len()) {
             (0, 0) => String::new(),
@@ -157,7 +165,11 @@ impl Node {
                 let id = self.follow_command(now, rest)?;
                 done(format!("you follow {}", self.label(id)))
             }
-            "leave" => done(self.find_group(rest).and_then(|id| self.leave(now, id)).map_err(text_of)?),
+            "leave" => {
+                let forced = rest.strip_prefix("force ");
+                let id = self.find_group(forced.unwrap_or(rest)).map_err(text_of)?;
+                done(self.leave(now, id, forced.is_some()).map_err(text_of)?)
+            }
             "found" => {
                 let (name, is_private) = if first == "private" { (second, true) } else { (rest, false) };
                 let id = self.found(now, name, is_private).map_err(text_of)?;

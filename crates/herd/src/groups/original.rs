@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
-use ovid_agent::{Mistake, NetworkEvent, NoMessage, Outbox, PortId, Setup};
+use ovid_agent::{Guard, Mistake, NetworkEvent, NoMessage, Outbox, PortId, Setup};
 
 use super::group::GroupRef;
 use super::message::{GroupId, Kind};
@@ -33,6 +33,10 @@ struct Groups<'n> {
 impl Original {
     pub(super) fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let (at, managers) = (setup.attr("control")?, setup.attr_or("managers", Vec::new())?);
+        // The original protocol has no password.
+        let refusal = "{\"error\": \"this Herd node belongs to another user: run the client on its machine, as that \
+                       user\"}\n\n";
+        setup.guard_port(PORT, Guard::OwnerOnly { refusal });
         Ok(Self { at, managers, running: None })
     }
 

@@ -232,7 +232,7 @@ impl Http {
 fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Master> {
     let limit = Instant::now() + CONNECT_TIMEOUT;
     let mut session = loop {
-        match Master::connect_to(control) {
+        match Master::connect_to_control(control) {
             Ok(session) => break session,
             Err(error) if Instant::now() > limit => {
                 return Err(error)

@@ -17,6 +17,7 @@ use ovid_agent::time::Time;
 use rustix::fd::OwnedFd;
 
 use super::Reactor;
+use super::owner::SocketEntry;
 use super::pacing::SendWindow;
 use crate::server::{ConnId, Server};
 
@@ -87,6 +88,10 @@ impl PeerProbe {
     pub(super) fn send_window(&mut self, _own: SocketAddr, _peer: SocketAddr) -> Option<SendWindow> {
         None
     }
+
+    pub(super) fn entry(&mut self, _local: SocketAddr, _remote: SocketAddr) -> Option<SocketEntry> {
+        None
+    }
 }
 
 #[cfg(target_os = "linux")]
@@ -104,6 +109,16 @@ impl PeerProbe {
             let (unacknowledged_bytes, info) = state_in(response)?;
             let bytes = number(info, 228)? as usize;
             Some(SendWindow { bytes, unacknowledged_bytes: unacknowledged_bytes as usize })
+        })
+    }
+
+    /// The socket of this machine that is connected from `local` to `remote`, whichever process has it. If
+    /// there is none, the kernel may answer with a listener at `local`.
+    pub(super) fn entry(&mut self, local: SocketAddr, remote: SocketAddr) -> Option<SocketEntry> {
+        self.ask(local, remote, |response| {
+            let message = message_in(response)?;
+            let (user, inode) = (number(message, 64)?, number(message, 68)?);
+            Some(SocketEntry { state: *message.get(1)?, user, is_open: inode != 0 })
         })
     }
 
@@ -177,17 +192,20 @@ fn health_in(response: &[u8]) -> Option<PeerHealth> {
     Some(if dead { PeerHealth::Dead } else { PeerHealth::IsBehind })
 }
 
-/// Decodes `struct nlmsghdr`, `struct inet_diag_msg` and the attributes that follow them. Returns the number
-/// of unacknowledged bytes, and the `struct tcp_info`.
+/// Decodes `struct nlmsghdr`. Returns the `struct inet_diag_msg` with the attributes that follow it.
+#[cfg(target_os = "linux")]
+fn message_in(response: &[u8]) -> Option<&[u8]> {
+    const HEADER_BYTES: usize = 16;
+    response
+        .get(HEADER_BYTES..number(response, 0)? as usize)
+        .filter(|_| short(response, 4) == Some(BY_FAMILY))
+}
+
+/// Returns the number of unacknowledged bytes, and the `struct tcp_info`.
 #[cfg(target_os = "linux")]
 fn state_in(response: &[u8]) -> Option<(u32, &[u8])> {
-    const HEADER_BYTES: usize = 16;
     const MESSAGE_BYTES: usize = 72;
-    let short = |bytes: &[u8], at: usize| Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?));
-    let message = response.get(HEADER_BYTES..number(response, 0)? as usize)?;
-    if short(response, 4)? != BY_FAMILY {
-        return None;
-    }
+    let message = message_in(response)?;
     let mut attributes = message.get(MESSAGE_BYTES..)?;
     loop {
         let length = usize::from(short(attributes, 0)?);
@@ -196,6 +214,11 @@ fn state_in(response: &[u8]) -> Option<(u32, &[u8])> {
         }
         attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
     }
+}
+
+#[cfg(target_os = "linux")]
+fn short(bytes: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
 }
 
 #[cfg(target_os = "linux")]

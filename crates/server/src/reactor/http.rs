@@ -41,7 +41,7 @@ use mio::{Registry, Token, Waker};
 use ovid_agent::health::Vitals;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpResponse, HttpSettings, log_throttle};
+use ovid_agent::{Exchange, Guard, HttpResponse, HttpSettings, log_throttle};
 use tokio::sync::oneshot;
 
 use self::admission::OpenPort;
@@ -54,7 +54,7 @@ pub(crate) use self::roots::client_tls;
 use self::thread::HttpThread;
 use super::listener::Listener;
 use super::network::NO_CREDENTIALS;
-use super::{Credentials, Reactor, Threads};
+use super::{Reactor, Threads};
 use crate::server::{Action, ListenerId, Server};
 
 /// The maximum number of events handled per port in one iteration of the event loop.
@@ -95,7 +95,7 @@ impl Reactor {
     /// Opens an HTTP port, or sends a response.
     pub(super) fn execute_http(&mut self, action: Action, server: &mut Server) {
         match action {
-            Action::Serve { listener, at, http } => match self.open_http(listener, at, *http) {
+            Action::Serve { listener, at, http } => match self.open_http(listener, at, *http, server) {
                 Ok(at) => server.listening(listener, at, self.now()),
                 Err(error) => server.not_listening(listener, &format!("{error:#}"), self.now()),
             },
@@ -119,17 +119,19 @@ impl Reactor {
         listener: ListenerId,
         at: SocketAddr,
         settings: HttpSettings,
+        server: &Server,
     ) -> anyhow::Result<SocketAddr> {
         let tls = match &self.credentials {
             _ if !settings.tls => None,
-            Some(credentials) => Some(Credentials::for_http(credentials)),
+            Some(credentials) => Some(credentials.clone()),
             None => return Err(io::Error::other(NO_CREDENTIALS).into()),
         };
         let waker = self.waker()?;
         let http = self.threads.start_http()?;
         let (sender, events) = bounded(Port::events_max(&settings));
-        let port = Arc::new(Port::new(settings, tls, sender, waker, self.started));
-        let at = http.open(listener, at, port, events, self.poll.registry())?;
+        let mut port = Port::new(settings, tls, sender, waker, self.started);
+        port.marks_owner = server.guard_of(listener) == Some(Guard::MarkOwner);
+        let at = http.open(listener, at, Arc::new(port), events, self.poll.registry())?;
         Ok(at)
     }
 
@@ -177,10 +179,9 @@ impl Reactor {
                 // If the server does not take the request, the response channel is dropped and the client
                 // gets an error.
                 if let Some(exchange) = server.http_request(listener, &request, now) {
-                    debug!(
-                        "http: request exchange={} method={} path={:?}",
-                        exchange.0, request.method, request.path
-                    );
+                    // The rest of a path can be a secret, such as an invitation.
+                    let route = || outcomes::kind_of(&request.method, &request.path);
+                    debug!("http: request exchange={} route={:?}", exchange.0, route());
                     ticket.set_exchange(exchange);
                     http.replies.insert(exchange, Reply::Awaited(answer));
                 }

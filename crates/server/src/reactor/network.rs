@@ -23,7 +23,9 @@ impl Reactor {
                 let Some((stream, peer)) = self.ports.accept(listener, now) else { break };
                 if server.is_box() && !Tier::Streams.admits(&stream) {
                     server.lacks_descriptors(peer);
-                } else if let Some(conn) = server.accepted_for_agent(listener, peer, now) {
+                } else if self.admits_client(listener, &stream, server)
+                    && let Some(conn) = server.accepted_for_agent(listener, peer, now)
+                {
                     let tls = self.ports.is_encrypted(listener).then(|| self.session_for_port());
                     self.add_socket(conn, tls, server, |session, token, registry| {
                         Socket::accepted(stream, session, token, registry)

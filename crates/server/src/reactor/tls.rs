@@ -7,6 +7,7 @@ mod credentials;
 mod expiry;
 mod names;
 mod nats;
+mod renewal;
 mod trust;
 
 use std::io::{self, BufRead as _, Write};
@@ -21,7 +22,7 @@ use rustls::{
 
 pub(super) use self::anonymous::Anonymous;
 pub(super) use self::any::AnyCertificate;
-pub use self::credentials::Credentials;
+pub use self::renewal::Credentials;
 pub use self::trust::Trust;
 use crate::server::OutQueue;
 

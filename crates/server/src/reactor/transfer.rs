@@ -1,18 +1,20 @@
 //! Handles socket events: reading, writing and accepting.
 
 use std::io;
+use std::net::SocketAddr;
 
 use log::{trace, warn};
 use mio::Token;
 use mio::event::Event;
+use mio::net::TcpStream;
 use ovid_agent::log_throttle;
 use ovid_agent::time::Time;
 
 use super::console::Console;
 use super::descriptors::Tier;
 use super::socket::{Progress, Read, Socket};
-use super::{ACCEPTS_PER_TURN, Reactor};
-use crate::server::{ConnId, PortKind, Server};
+use super::{ACCEPTS_PER_TURN, Reactor, owner};
+use crate::server::{Caller, ConnId, PortKind, Server};
 
 impl Reactor {
     /// Handles an event on a connection: a dial has completed, or the socket is readable or writable.
@@ -183,14 +185,22 @@ impl Reactor {
         for index in 0..self.listeners.len() {
             for _ in 0..ACCEPTS_PER_TURN {
                 let Some((stream, peer)) = self.listeners[index].accept(now) else { break };
-                let is_session = self.listeners[index].kind() == PortKind::Masters && server.is_box();
+                let kind = self.listeners[index].kind();
+                let is_session = kind == PortKind::Masters && server.is_box();
                 if is_session && !Tier::Status.admits(&stream) {
                     server.lacks_descriptors(peer);
                     continue;
                 }
-                let conn = server.accepted(self.listeners[index].kind(), now);
+                if kind == PortKind::Links && !self.admits_link(&stream) {
+                    continue;
+                }
+                let conn = if is_session && server.has_control_port() {
+                    server.accepted_for_control(caller(self.listeners[index].address(), &stream), now)
+                } else {
+                    server.accepted(kind, now)
+                };
                 let socket = self
-                    .session_for_link(self.listeners[index].kind())
+                    .session_for_link(kind)
                     .and_then(|tls| Socket::accepted(stream, tls, Token(conn.0), self.poll.registry()));
                 match socket {
                     Ok(socket) => {
@@ -226,6 +236,14 @@ impl Reactor {
         }
         self.flush(conn, server);
     }
+}
+
+/// Who has connected to the control port that listens at `port`.
+fn caller(port: io::Result<SocketAddr>, stream: &TcpStream) -> Caller {
+    if !owner::is_loopback(port) {
+        return Caller::Stranger("the control port is outside loopback".to_owned());
+    }
+    owner::check(stream).map_or_else(|why| Caller::Stranger(why.to_string()), |()| Caller::Owner)
 }
 
 /// The maximum number of reads from one connection in one iteration of the event loop.

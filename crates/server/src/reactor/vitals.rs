@@ -22,8 +22,11 @@ impl Reactor {
         vitals.of(&own, now).limit("open files", lowest_free().max(connections).min(bound), bound);
         self.threads.add_vitals(&mut vitals);
         let seconds = unix_ms.unwrap_or(0).cast_signed() / 1000;
-        for (file, expires_at) in self.credentials.iter().flat_map(|credentials| &credentials.expiries) {
-            vitals.certificate(file, expires_at - seconds);
+        if let Some(credentials) = &self.credentials {
+            credentials.renew();
+            for (file, expires_at) in &credentials.current().expiries {
+                vitals.certificate(file, expires_at - seconds);
+            }
         }
         self.turns.report(now, &mut vitals);
         server.check_vitals(vitals, now);

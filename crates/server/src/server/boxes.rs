@@ -38,7 +38,9 @@ use ovid_agent::grid::{BoxAddress, ServerId};
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{AgentBytes, Epoch, ErasedAgent, Input, Output, Peer, Registry, Secret, Why, log_throttle};
+use ovid_agent::{
+    AgentBytes, Epoch, ErasedAgent, Guard, Input, Output, Peer, PortId, Registry, Secret, Why, log_throttle,
+};
 use ovid_trace::What;
 
 use self::backups::{BackedUp, BackupStatus};
@@ -109,6 +111,8 @@ pub(super) struct BoxRole {
     attached: SortedMap<ConnId, Peer>,
     /// If this box runs a lab, the agent to which all masters are attached.
     lab: Option<LabMasters>,
+    /// The ports that each agent wants guarded.
+    guards: SortedMap<String, Vec<(PortId, Guard)>>,
     logs: Logs,
     /// The logs that are backed up, each with its progress if this box uploads it.
     backups: SortedMap<Peer, (BackedUp, Option<BackupStatus>)>,
@@ -165,6 +169,7 @@ impl BoxSetup {
             boxes: SortedMap::new(),
             attached: SortedMap::new(),
             lab: None,
+            guards: SortedMap::new(),
             logs: Logs::default(),
             backups: SortedMap::new(),
             status_port: StatusPort::default(),
@@ -185,6 +190,15 @@ impl BoxRole {
     /// The wall clock that the box's agents use.
     pub(super) fn calendar(&self) -> &Calendar {
         &self.calendar
+    }
+
+    /// Whether the box runs a lab.
+    pub(super) fn is_lab(&self) -> bool {
+        self.lab.is_some()
+    }
+
+    pub(super) fn guard_of(&self, agent: &str, port: PortId) -> Option<Guard> {
+        self.guards.get(agent)?.iter().find(|(guarded, _)| *guarded == port).map(|(_, guard)| *guard)
     }
 
     /// Whether this box's settings allow unencrypted connections to other machines.

@@ -6,6 +6,8 @@
 //! command except `broadcast` gets a reply, even if its line is too long. A `broadcast` does not
 //! even get an error, because the lab's test driver would mistake it for the reply to its next command.
 
+pub(super) mod gate;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -13,8 +15,9 @@ use log::{info, warn};
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::wire::{Cut, LineCutter, is_utf8};
-use ovid_agent::{Commands, Request, Session, Taken, log_throttle};
+use ovid_agent::{Commands, Request, SecretText, Session, Taken, log_throttle};
 
+use self::gate::{AUTHENTICATED, Caller, STRANGER_BYTES_MAX, Verdict};
 use super::outputs::{Action, ConnId, Outputs};
 use super::queue::OutQueue;
 use super::settings::{ReplyFraming, Settings};
@@ -25,8 +28,13 @@ const UNREAD_REPLY_BYTES_MAX: usize = 256 * 1024;
 /// Unsolicited lines are dropped once a master has this many unread bytes.
 const UNSOLICITED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The number of strangers that may be connected before they have sent the token.
+const STRANGERS_MAX: usize = 64;
+
 #[derive(Debug)]
 struct Master {
+    /// On a control port, until the session is open: who has connected, and the first line so far.
+    gate: Option<(Caller, Vec<u8>)>,
     cutter: LineCutter,
     line_bytes_max: usize,
     replies: ReplyQueue,
@@ -52,6 +60,9 @@ pub(super) struct Masters {
     count_max: usize,
     /// The number of masters evicted because of the connection limit.
     disconnected: u64,
+    /// The token that admits strangers to a control port.
+    pub(super) token: Option<SecretText>,
+    refused: u64,
 }
 
 /// The replies to one master. They are sent in command order, even if they become ready in a different order.
@@ -86,13 +97,15 @@ impl Masters {
             line_bytes_max: settings.links.line_bytes_max,
             count_max: settings.masters_max,
             disconnected: 0,
+            token: None,
+            refused: 0,
         }
     }
 
     /// If the master limit is reached, evicts the master that has been idle longest. Returns its connection.
     #[must_use]
     pub(super) fn make_room(&mut self, now: Time, out: &mut Outputs) -> Option<ConnId> {
-        if self.by_conn.len() < self.count_max {
+        if self.sessions() < self.count_max {
             return None;
         }
         // First close the connections of earlier evicted masters that have still not read their final line.
@@ -102,10 +115,10 @@ impl Masters {
             }
             !master.leaving
         });
-        if self.by_conn.len() < self.count_max {
+        if self.sessions() < self.count_max {
             return None;
         }
-        let masters = self.by_conn.iter().filter(|(_, master)| !master.console);
+        let masters = self.by_conn.iter().filter(|(_, master)| !master.console && !master.is_stranger());
         let (conn, idlest) = masters.min_by_key(|(conn, master)| (master.last_received, **conn))?;
         let (conn, quiet) = (*conn, now.since(idlest.last_received));
         if log_throttle::should_log(&mut self.disconnected) {
@@ -124,10 +137,73 @@ impl Masters {
         Some(conn)
     }
 
+    fn sessions(&self) -> usize {
+        self.by_conn.values().filter(|master| !master.is_stranger()).count()
+    }
+
+    /// If too many strangers are waiting at the gate, closes the oldest one's connection.
+    pub(super) fn make_room_for_stranger(&mut self, out: &mut Outputs) {
+        let oldest = self.by_conn.iter().find(|(_, master)| master.is_stranger()).map(|(conn, _)| *conn);
+        if let Some(conn) = oldest.filter(|_| self.by_conn.len() - self.sessions() >= STRANGERS_MAX) {
+            self.by_conn.remove(&conn);
+            out.act(Action::Close(conn));
+        }
+    }
+
+    /// Makes a new master pass the [`gate`] before its commands are handled.
+    pub(super) fn stop_at_gate(&mut self, conn: ConnId, caller: Caller) {
+        if let Some(master) = self.by_conn.get_mut(&conn) {
+            master.gate = Some((caller, Vec::new()));
+        }
+    }
+
+    /// Handles bytes from a master at the gate. Returns its commands once the session is open.
+    fn pass_gate(&mut self, conn: ConnId, bytes: &[u8]) -> Option<Vec<u8>> {
+        let is_full = self.sessions() >= self.count_max;
+        let master = self.by_conn.get_mut(&conn)?;
+        let is_stranger = master.is_stranger();
+        let bytes_max = if is_stranger { STRANGER_BYTES_MAX } else { master.line_bytes_max };
+        let (caller, received) = master.gate.as_mut()?;
+        let bytes = if received.is_empty() { bytes.trim_ascii_start() } else { bytes };
+        let end = memchr::memchr(b'\n', bytes).map(|end| received.len() + end);
+        received.extend_from_slice(bytes);
+        let verdict = match end {
+            _ if end.unwrap_or(received.len()) > bytes_max => Verdict::Refuse(if is_stranger {
+                caller.refusal(self.token.as_ref())
+            } else {
+                format!("length the line exceeds the limit of {bytes_max} bytes")
+            }),
+            Some(end) => caller.judge(&received[..end], self.token.as_ref()),
+            None => return None,
+        };
+        let mut received = std::mem::take(received);
+        match verdict {
+            Verdict::Execute => {}
+            Verdict::Authenticated if is_stranger && is_full => {
+                master.leave(format!("error busy the limit of {} sessions is reached", self.count_max));
+                return None;
+            }
+            Verdict::Authenticated => {
+                master.replies.answer_next(AUTHENTICATED);
+                received.drain(..=end?);
+            }
+            Verdict::Refuse(why) => {
+                if log_throttle::should_log(&mut self.refused) {
+                    warn!("control: session refused why=\"{why}\" so_far={}", self.refused);
+                }
+                master.leave(format!("error {why}"));
+                return None;
+            }
+        }
+        master.gate = None;
+        Some(received)
+    }
+
     /// Adds a master. Call `make_room` first.
     pub(super) fn accepted(&mut self, console: bool, now: Time, out: &mut Outputs) -> ConnId {
         let conn = out.new_conn();
         let master = Master {
+            gate: None,
             cutter: LineCutter::new(self.line_bytes_max),
             line_bytes_max: self.line_bytes_max,
             replies: ReplyQueue::new(self.framing),
@@ -153,6 +229,12 @@ impl Masters {
     ) {
         let Some(master) = self.by_conn.get_mut(&conn).filter(|master| !master.leaving) else { return };
         master.last_received = now;
+        if master.gate.is_some() {
+            if let Some(commands) = self.pass_gate(conn, bytes) {
+                self.received(conn, &commands, now, handle);
+            }
+            return;
+        }
         // Reject HTTP. Any web page can make a browser send a POST request to a loopback port, and the lines
         // of its body would be executed as commands.
         if master.bytes_received == 0 && !master.console && bytes.starts_with(b"POST /") {
@@ -244,6 +326,10 @@ impl Masters {
 }
 
 impl Master {
+    fn is_stranger(&self) -> bool {
+        matches!(self.gate, Some((Caller::Stranger(_), _)))
+    }
+
     /// Evicts the master, sending a final error line in place of all outstanding replies.
     fn leave(&mut self, error: String) {
         (self.ended, self.leaving) = (true, true);
@@ -423,7 +509,8 @@ impl<'a> Batch<'a> {
             return;
         }
         let shown = String::from_utf8_lossy(&line[..line.len().min(SHOWN_BYTES_MAX)]).into_owned();
-        note_bad_line(self.bad_lines, self.conn, &format!("unknown command {shown:?}"));
+        // The line itself is not logged, because it may hold a secret that was meant for an agent.
+        note_bad_line(self.bad_lines, self.conn, "an unknown command");
         self.answer(format!("error unknown command {shown:?}; the commands are {known}"));
     }
 

@@ -23,6 +23,10 @@ impl BoxesFile {
     /// folder.
     pub fn settings(&mut self, on: SocketAddr, control: SocketAddr, data: Option<&Path>) {
         let mut attrs = json!({"control": control.to_string()});
+        // Such a box is on the private network of a chaos run.
+        if !on.ip().is_loopback() {
+            attrs["plain"] = json!(true);
+        }
         if let Some(data) = data {
             attrs["data"] = json!(data);
         }

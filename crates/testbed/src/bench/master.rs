@@ -34,6 +34,16 @@ impl Master {
         Ok(Self { stream, inbox: Vec::new() })
     }
 
+    /// Connects to the control port of a box that this process has launched.
+    pub fn connect_to_control(address: SocketAddr) -> anyhow::Result<Self> {
+        let mut session = Self::connect_to(address)?;
+        if !address.ip().is_loopback() {
+            session.write(format!("auth {}\n", crate::chaos::control_token()).as_bytes())?;
+            session.answer(ANSWER_LIMIT)?;
+        }
+        Ok(session)
+    }
+
     /// The socket, for non-blocking writes.
     pub fn stream(&self) -> &TcpStream {
         &self.stream

@@ -13,13 +13,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use ovid_server::server::CONTROL_TOKEN_VARIABLE;
 use rustix::process::Signal;
 
-use super::Progress;
 use super::faults::{Fault, FaultKind, FaultSchedule};
 use super::injector::Injector;
 use super::network::Network;
 use super::rollback::Copies;
+use super::{Progress, control_token};
 use crate::bench::groups::Group;
 
 /// The command that starts a server.
@@ -278,10 +279,11 @@ impl Disk {
             std::thread::scope(|scope| scope.spawn(inside).join().expect("connecting does not panic"))
         })?;
         stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
-        (&stream).write_all(b"status\n")?;
-        let mut line = String::new();
-        BufReader::new(stream).read_line(&mut line)?;
-        Ok(line)
+        (&stream).write_all(format!("auth {}\nstatus\n", control_token()).as_bytes())?;
+        let mut lines = BufReader::new(stream).lines();
+        lines.next().transpose()?;
+        let status = lines.next();
+        Ok(status.context("the server closed the connection")??)
     }
 
     /// Whether the server is a leader, follower or standby in each of its replicated logs. If so, it has
@@ -311,6 +313,7 @@ pub fn launch(command: &mut Command, name: &str, folder: &Path) -> anyhow::Resul
     let path = log_path(folder, name);
     let log = File::options().create(true).append(true).open(&path);
     let log = log.with_context(|| format!("cannot write {}", path.display()))?;
+    command.env(CONTROL_TOKEN_VARIABLE, control_token());
     Group::start(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log))
 }
 

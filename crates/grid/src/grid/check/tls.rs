@@ -7,7 +7,7 @@ use ovid_agent::grid::BoxAddress;
 use ovid_server::cli::names;
 use ovid_server::config::{Configuration, Entry};
 
-use crate::grid::run::load_credentials;
+use crate::grid::run::{check_links, load_credentials};
 
 #[derive(Debug, Default)]
 pub(super) struct TlsReport {
@@ -20,7 +20,11 @@ pub(super) struct TlsReport {
 pub(super) fn check(configuration: &Configuration, file: &Path) -> TlsReport {
     let mut report = TlsReport::default();
     for (on, agents) in configuration.agents_by_box() {
-        let Some(tls) = configuration.settings_of(on).tls else {
+        let own = configuration.settings_of(on);
+        // A name that this machine cannot resolve is not on its loopback interface.
+        let place = names::resolve_host(on.ip()).first().copied().unwrap_or(on.ip());
+        report.errors.extend(check_links(on, place, &own).err().map(|error| error.to_string()));
+        let Some(tls) = own.tls else {
             report.errors.extend(agents.iter().find(|(_, entry)| needs_certificate(entry)).map(|(id, _)| {
                 format!(
                     "box {on}: {id} uses TLS, but the box has no certificate: add \"tls\" to its settings"

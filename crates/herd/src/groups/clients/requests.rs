@@ -257,7 +257,11 @@ impl Chat<'_> {
         let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
         let is_private = self.node.group(id).is_some_and(|group| group.follower().group().is_sealed());
         if !is_private || client >= WEB_CLIENTS_FROM {
-            return self.node.leave(self.now, id).map(|warning| warn(warning, events)).map_err(refused);
+            return self
+                .node
+                .leave(self.now, id, false)
+                .map(|warning| warn(warning, events))
+                .map_err(refused);
         }
         let is_new = self.state.sessions.get_mut(&client).is_some_and(|session| {
             session.missed.retain(|(_, group)| *group != id);

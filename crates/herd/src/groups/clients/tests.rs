@@ -116,7 +116,7 @@ impl Lab {
 
     /// Sends a console command to a node. The command may contain newlines.
     fn command(&mut self, node: u32, line: &str) -> String {
-        let request = HttpRequest::new("POST", "/v1/command").with_body(line.to_owned());
+        let request = HttpRequest::new("POST", "/v1/command").by_owner().with_body(line.to_owned());
         let response = self.world.fetch(Peer(node), 8080, request).expect("an answer");
         String::from_utf8(response.body.to_vec()).expect("text")
     }
@@ -431,14 +431,15 @@ fn a_late_backlog_does_not_resend_messages_that_a_web_client_fetched() {
     lab.run(7_000);
     lab.command(0, "say mercury question");
     lab.run(3_000);
-    let enter = HttpRequest::new("POST", "/v1/session").with_json(&json!({"server_password": "x"}));
+    let enter =
+        HttpRequest::new("POST", "/v1/session").by_owner().with_json(&json!({"server_password": "x"}));
     let session: serde_json::Value =
         lab.world.fetch(Peer(1), 8080, enter).expect("an answer").read().expect("JSON");
     let bearer = format!("Bearer {}", session["token"].as_str().expect("a token"));
     lab.world.request(
         Peer(1),
         8080,
-        HttpRequest::new("GET", "/v1/events").with_header("authorization", bearer),
+        HttpRequest::new("GET", "/v1/events").by_owner().with_header("authorization", bearer),
     );
     lab.run(500);
     let again = lab.make(Peer(2));

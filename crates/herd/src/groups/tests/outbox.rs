@@ -72,6 +72,8 @@ fn a_full_outbox_keeps_the_key_and_the_older_messages_and_new_ones_wait() {
     let held = states.iter().take_while(|state| state.text == HELD).count();
     assert!((40..130).contains(&held), "{held} messages are held");
     assert!(states[held..].iter().all(|state| state.text.starts_with("waiting: your outbox is full")));
+    let Answer::Error(why) = nodes.ask(ANN, "leave tea") else { panic!("Ann has left") };
+    assert!(why.starts_with(&format!("leaving would delete {} of your messages", 130 - held)), "{why}");
     nodes.take_turns(ANN, BEN);
     let read =
         |nodes: &mut Nodes| nodes.log(BEN, "tea 200").iter().filter(|line| line.ends_with('x')).count();
@@ -80,6 +82,16 @@ fn a_full_outbox_keeps_the_key_and_the_older_messages_and_new_ones_wait() {
     nodes.take_turns(BEN, ANN);
     nodes.take_turns(ANN, BEN);
     assert_eq!(read(&mut nodes), 130);
+}
+
+#[test]
+fn a_user_can_give_up_the_messages_that_do_not_fit_into_the_outbox() {
+    let (mut nodes, _) = ann_alone();
+    for number in 0..130 {
+        nodes.done(ANN, &format!("say tea {number} {}", "x".repeat(15_000)));
+    }
+    nodes.run(5);
+    assert!(nodes.done(ANN, "leave force tea").ends_with("may never arrive"));
 }
 
 #[test]

@@ -23,6 +23,7 @@ use super::linger::LingeringStream;
 use super::port::Port;
 use super::{protocols, request};
 use crate::reactor::socket::enable_keepalive;
+use crate::reactor::{Credentials, owner};
 
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,6 +51,8 @@ pub(super) struct Client {
     pub(super) peer: SocketAddr,
     /// Whether this is a [spare connection](super::admission).
     pub(super) is_spare: bool,
+    /// Whether the connection is known to belong to the server's owner.
+    pub(super) is_owner: bool,
     /// The number of requests started and finished.
     pub(super) begun: AtomicU64,
     pub(super) ended: AtomicU64,
@@ -65,12 +68,15 @@ pub(super) async fn serve(
     is_spare: bool,
     closing: watch::Receiver<()>,
 ) {
+    // Only loopback is protected from DNS rebinding, which would let a web page act as the owner.
+    let is_owner =
+        port.marks_owner && owner::is_loopback(stream.local_addr()) && owner::check(&stream).is_ok();
     let served = match set_up(stream) {
         Ok((stream, _)) if is_spare && timeout(SPARE_IDLE_TIMEOUT, stream.readable()).await.is_err() => {
             Ok(())
         }
         Ok((stream, at)) => {
-            let client = Client::new(port, at, peer, is_spare);
+            let client = Arc::new(Client { is_owner, ..Client::new(port, at, peer, is_spare) });
             let wire = LingeringStream::new(stream, Arc::clone(&client.has_unread));
             let serving = pin!(client.handshake(wire, peer, closing));
             if is_spare { timeout(SPARE_LIFETIME, serving).await.unwrap_or(Ok(())) } else { serving.await }
@@ -93,9 +99,9 @@ fn set_up(stream: mio::net::TcpStream) -> io::Result<(TcpStream, SocketAddr)> {
 }
 
 impl Client {
-    pub(super) fn new(port: Arc<Port>, at: SocketAddr, peer: SocketAddr, is_spare: bool) -> Arc<Self> {
+    pub(super) fn new(port: Arc<Port>, at: SocketAddr, peer: SocketAddr, is_spare: bool) -> Self {
         let (begun, ended, has_unread) = (AtomicU64::new(0), AtomicU64::new(0), Arc::default());
-        Arc::new(Self { port, at, peer, is_spare, begun, ended, has_unread })
+        Self { port, at, peer, is_spare, is_owner: false, begun, ended, has_unread }
     }
 
     /// Performs the TLS handshake if the port uses TLS, then serves the client.
@@ -105,7 +111,9 @@ impl Client {
         peer: SocketAddr,
         closing: watch::Receiver<()>,
     ) -> io::Result<()> {
-        let Some(tls) = self.port.tls.clone() else { return self.serve(stream, closing).await };
+        let Some(tls) = self.port.tls.as_ref().map(Credentials::for_http) else {
+            return self.serve(stream, closing).await;
+        };
         let accepted = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await;
         match accepted.unwrap_or_else(|late| Err(late.into())) {
             Ok(stream) => self.serve(stream, closing).await,

@@ -116,7 +116,9 @@ async fn fetch(request: Fetch) -> anyhow::Result<HttpResponse> {
     for (name, value) in request.headers {
         message = message.header(name, value);
     }
-    let message = message.body(Full::new(request.body))?;
+    // Others may choose the request, as with a health check. The header keeps it from counting as the owner's
+    // at a port of ours.
+    let message = message.header("via", "1.1 ovid").body(Full::new(request.body))?;
     let response = timeout_at(until, client.request(message)).await;
     let response = response.map_err(|_| anyhow!("no answer within {time_max:?}"))?;
     let response = response.map_err(|error| anyhow!("{}", reason(&error)))?;

@@ -33,7 +33,8 @@ impl Outcomes {
         if refusals.is_empty() && !is_refusal {
             return;
         }
-        let (now, requests) = (Time::since_start(self.started.elapsed()), kind_of(method, uri.path()));
+        let (now, requests) =
+            (Time::since_start(self.started.elapsed()), kind_of(method.as_str(), uri.path()));
         if is_refusal {
             refusals.refused(
                 now,
@@ -47,7 +48,7 @@ impl Outcomes {
 }
 
 /// The method and the start of the path, so that working routes do not hide a failing one.
-fn kind_of(method: &Method, path: &str) -> String {
+pub(super) fn kind_of(method: &str, path: &str) -> String {
     let segments = if path.starts_with("/v1/") || path.starts_with("/api/") { 2 } else { 1 };
     let end = path.match_indices('/').nth(segments).map_or(path.len(), |(at, _)| at);
     format!("{method} {}", &path[..end]).chars().take(ROUTE_CHARS_MAX).collect()

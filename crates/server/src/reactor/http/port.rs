@@ -8,11 +8,11 @@ use crossbeam_channel::Sender;
 use mio::Waker;
 use ovid_agent::HttpSettings;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_rustls::rustls::ServerConfig;
 
 use super::cors::Cors;
 use super::outcomes::Outcomes;
 use super::request::Event;
+use crate::reactor::Credentials;
 
 /// The upper bound on a port's connection limit, regardless of the agent's settings.
 const CONNECTIONS_MAX: usize = 65_536;
@@ -22,9 +22,11 @@ const SPARES: usize = 16;
 #[derive(Debug)]
 pub(super) struct Port {
     pub(super) settings: HttpSettings,
-    pub(super) tls: Option<Arc<ServerConfig>>,
+    pub(super) tls: Option<Credentials>,
     /// Allows cross-origin requests from the configured origins.
     pub(super) cors: Option<Cors>,
+    /// Whether the agent wants to know which requests come from the server's owner.
+    pub(super) marks_owner: bool,
     regular: Slots,
     spare: Slots,
     has_released: AtomicBool,
@@ -64,7 +66,7 @@ impl Slots {
 impl Port {
     pub(super) fn new(
         settings: HttpSettings,
-        tls: Option<Arc<ServerConfig>>,
+        tls: Option<Credentials>,
         events: Sender<Event>,
         waker: Arc<Waker>,
         started: Instant,
@@ -74,6 +76,7 @@ impl Port {
             cors: Cors::new(&settings.access.origins),
             settings,
             tls,
+            marks_owner: false,
             regular: Slots::new(capacity),
             spare: Slots::new(SPARES),
             has_released: AtomicBool::new(false),

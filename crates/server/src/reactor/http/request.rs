@@ -123,6 +123,9 @@ impl Call {
         client.has_unread.store(!body.is_end_stream(), Ordering::Relaxed);
         let mut request = read_head(head)?;
         request.peer = Some(client.peer);
+        if client.is_owner {
+            request = request.by_owner();
+        }
         request.user = settings.admit(&request, client.at)?;
         // A query may ask the agent to wait, which would keep the slot from status requests.
         if client.is_spare && (request.method != "GET" || !request.query.is_empty()) {

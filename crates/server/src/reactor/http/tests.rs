@@ -37,7 +37,7 @@ impl Connection {
         let (client, stream) = duplex(1 << 16);
         let closing = watch::Sender::new(());
         tokio::spawn(
-            Client::new(port, ([127, 0, 0, 1], 80).into(), ([127, 0, 0, 1], 1).into(), false)
+            Arc::new(Client::new(port, ([127, 0, 0, 1], 80).into(), ([127, 0, 0, 1], 1).into(), false))
                 .serve(stream, closing.subscribe()),
         );
         Self { client, events, _closing: closing }

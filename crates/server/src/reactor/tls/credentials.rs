@@ -1,4 +1,4 @@
-//! A server's certificate and the authority that it trusts. The files are read once, at startup.
+//! A server's certificate and the authority that it trusts, as the files were at one moment.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -17,15 +17,17 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
-use super::names::NameVerifier;
-use super::{Session, expiry};
+use super::names::{Hosts, NameVerifier};
+use super::{Credentials, Session, expiry};
 use crate::config::TlsSettings;
 
 /// A server's certificate and key, and the authority that must have signed other servers' certificates.
-#[derive(Clone, Debug)]
-pub struct Credentials {
+#[derive(Debug)]
+pub(in crate::reactor) struct Loaded {
     /// For the agents' ports. Clients need no certificate.
     ports: Arc<ServerConfig>,
+    /// The same for HTTP ports, with ALPN for HTTP/2 and HTTP/1.1.
+    http: Arc<ServerConfig>,
     /// For incoming links from other servers. The peer must present a certificate signed by the authority.
     links_in: Arc<ServerConfig>,
     /// For all outgoing connections.
@@ -37,7 +39,7 @@ pub struct Credentials {
 }
 
 /// This server's certificate, and the verifiers that other servers would apply to it.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct OwnCertificate {
     path: PathBuf,
     chain: Vec<CertificateDer<'static>>,
@@ -45,9 +47,9 @@ struct OwnCertificate {
     client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
-impl Credentials {
+impl Loaded {
     /// Reads the files named in `settings`, relative to `folder`. An error names the invalid file.
-    pub fn load(settings: &TlsSettings, folder: &Path) -> anyhow::Result<Self> {
+    pub(super) fn read(settings: &TlsSettings, folder: &Path, hosts: &Hosts) -> anyhow::Result<Self> {
         let path = folder.join(&settings.certificate);
         let chain = certificates(&path).context("tls.certificate")?;
         let key = private_key(&folder.join(&settings.key)).context("tls.key")?;
@@ -72,7 +74,7 @@ impl Credentials {
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&authority), Arc::clone(&provider))
                 .build()
                 .context("tls.authority")?;
-        let servers = Arc::new(NameVerifier::new(servers, &settings.names)?);
+        let servers = Arc::new(NameVerifier::new(servers, &settings.names, hosts.clone())?);
         let client_verifier = Arc::clone(&boxes);
         let own_chain = chain.clone();
         let own = "tls.certificate and tls.key";
@@ -84,8 +86,12 @@ impl Credentials {
             .dangerous()
             .with_custom_certificate_verifier(Arc::<NameVerifier>::clone(&servers))
             .with_client_auth_cert(chain, key);
+        let ports = ports.context(own)?;
+        let mut http = ports.clone();
+        http.alpn_protocols = crate::reactor::http::ALPN.map(<[u8]>::to_vec).into();
         Ok(Self {
-            ports: Arc::new(ports.context(own)?),
+            ports: Arc::new(ports),
+            http: Arc::new(http),
             links_in: Arc::new(links_in.context(own)?),
             out: Arc::new(out.context(own)?),
             links: settings.links,
@@ -94,12 +100,8 @@ impl Credentials {
         })
     }
 
-    /// Checks that peers will accept this server's certificate at the current time.
-    ///
-    /// If links are encrypted, the certificate must be signed by the shared authority and be valid for `at`,
-    /// the address that peers dial. Otherwise only clients see the certificate. They may trust a different
-    /// authority and use a different name, so only the validity period is checked.
-    pub fn check(&self, at: IpAddr) -> anyhow::Result<()> {
+    /// See [`Credentials::check`].
+    pub(super) fn check(&self, at: IpAddr) -> anyhow::Result<()> {
         let OwnCertificate { path, chain, server_verifier, client_verifier } = &self.own;
         let Some((end_entity, intermediates)) = chain.split_first() else { return Ok(()) };
         let (name, now) = (ServerName::IpAddress(at.to_canonical().into()), UnixTime::now());
@@ -127,44 +129,37 @@ impl Credentials {
         };
         bail!("tls.certificate: peers would reject {}: {why}; {remedy}", path.display())
     }
+}
 
-    /// Notes that the host `name` now resolves to `at`. Servers at those addresses may then present a
-    /// certificate for `name`.
-    pub fn learn(&self, name: &str, at: &[IpAddr]) {
-        self.own.server_verifier.learn(name, at);
-    }
-
+impl Credentials {
     /// Whether links between servers are encrypted.
     pub(in crate::reactor) fn for_links(&self) -> bool {
-        self.links
+        self.current().links
     }
 
     /// Creates a session for an incoming connection to an agent's port.
     pub(in crate::reactor) fn accept(&self) -> io::Result<Session> {
-        Session::accept(Arc::clone(&self.ports))
+        Session::accept(Arc::clone(&self.current().ports))
     }
 
-    /// The TLS configuration for an HTTP port: the same as for other ports, plus ALPN for HTTP/2 and
-    /// HTTP/1.1.
+    /// The TLS configuration for an incoming connection to an HTTP port.
     pub(in crate::reactor) fn for_http(&self) -> Arc<ServerConfig> {
-        let mut config = ServerConfig::clone(&self.ports);
-        config.alpn_protocols = crate::reactor::http::ALPN.map(<[u8]>::to_vec).into();
-        Arc::new(config)
+        Arc::clone(&self.current().http)
     }
 
     /// Creates a session for an incoming link.
     pub(in crate::reactor) fn accept_link(&self) -> io::Result<Session> {
-        Session::accept(Arc::clone(&self.links_in))
+        Session::accept(Arc::clone(&self.current().links_in))
     }
 
     /// This server's certificate and key, for connections that trust another authority.
     pub(super) fn client_certificate(&self) -> Arc<dyn ResolvesClientCert> {
-        Arc::clone(&self.out.client_auth_cert_resolver)
+        Arc::clone(&self.current().out.client_auth_cert_resolver)
     }
 
     /// Creates a session for an outgoing connection.
     pub(in crate::reactor) fn dial(&self, peer: IpAddr) -> io::Result<Session> {
-        Session::dial(Arc::clone(&self.out), peer)
+        Session::dial(Arc::clone(&self.current().out), peer)
     }
 }
 

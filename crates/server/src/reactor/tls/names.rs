@@ -16,15 +16,21 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 pub(super) struct NameVerifier {
     inner: Arc<WebPkiServerVerifier>,
     names: BTreeMap<IpAddr, Vec<ServerName<'static>>>,
-    /// Resolved host names and their current addresses.
-    looked_up: RwLock<Vec<(ServerName<'static>, Vec<IpAddr>)>>,
+    hosts: Hosts,
 }
+
+/// Resolved host names and their current addresses. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Hosts(Arc<RwLock<Vec<Host>>>);
+
+type Host = (ServerName<'static>, Vec<IpAddr>);
 
 impl NameVerifier {
     /// Fails if one of the host names is invalid.
     pub(super) fn new(
         inner: Arc<WebPkiServerVerifier>,
         names: &BTreeMap<IpAddr, BTreeSet<String>>,
+        hosts: Hosts,
     ) -> anyhow::Result<Self> {
         let read = |name: &String| {
             ServerName::try_from(name.clone())
@@ -34,15 +40,16 @@ impl NameVerifier {
             let names: anyhow::Result<Vec<_>> = names.iter().map(read).collect();
             anyhow::Ok((ip.to_canonical(), names?))
         });
-        let looked_up = RwLock::default();
-        Ok(Self { inner, names: names.collect::<Result<_, _>>()?, looked_up })
+        Ok(Self { inner, names: names.collect::<Result<_, _>>()?, hosts })
     }
+}
 
+impl Hosts {
     /// Notes that the host `name` now resolves to `at`. Servers at those addresses may then present a
     /// certificate for `name`.
     pub(super) fn learn(&self, name: &str, at: &[IpAddr]) {
         if let Ok(name) = ServerName::try_from(name.to_owned()) {
-            let mut looked_up = self.looked_up.write().unwrap_or_else(PoisonError::into_inner);
+            let mut looked_up = self.0.write().unwrap_or_else(PoisonError::into_inner);
             looked_up.retain(|(known, _)| *known != name);
             looked_up.push((name, at.to_vec()));
         }
@@ -69,7 +76,7 @@ impl ServerCertVerifier for NameVerifier {
             return verified;
         };
         let ip = IpAddr::from(*ip).to_canonical();
-        let looked_up = self.looked_up.read().unwrap_or_else(PoisonError::into_inner);
+        let looked_up = self.hosts.0.read().unwrap_or_else(PoisonError::into_inner);
         let there = looked_up.iter().filter(|(_, at)| at.contains(&ip)).map(|(name, _)| name);
         let mut others = self.names.get(&ip).into_iter().flatten().chain(there);
         let verify = |name| self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now).ok();

@@ -14,12 +14,9 @@ use crate::server::PeerState;
 use crate::server::connections::{Connections, Port, Traffic};
 use crate::server::core::{Core, Role};
 use crate::server::master::Batch;
+use crate::server::master::gate::{AUTHENTICATED, COMMANDS};
 use crate::server::outputs::Action;
 use crate::server::status::{AgentStatus, BoxStatus, NeighbourStatus, PortStatus, line_of, milliseconds};
-
-/// The list of commands, for error messages.
-const COMMANDS: &str =
-    "status, attach <agent>, reload <configuration as one line of JSON>, check <configuration>, stop";
 
 impl Core<BoxRole> {
     /// Replies with an error to a command that the session's agent did not consume.
@@ -58,6 +55,8 @@ impl Core<BoxRole> {
                 batch.answer("stopping");
                 self.end(Action::Stop, now);
             }
+            // The session is open already.
+            ("auth", _) => batch.answer(AUTHENTICATED),
             _ => return batch.answer_unknown(line, COMMANDS),
         }
         info!("control: command conn={} verb={verb}", batch.conn().0);

@@ -54,6 +54,7 @@ impl BoxRole {
                 return None;
             }
         };
+        self.guards.insert(id.to_string(), setup.guards().to_vec());
         let agent = match overlay {
             Some(OverlayChoice { settings, routes }) => {
                 let (agent, calendar) = (AnyAgent::new(agent), self.calendar.clone());

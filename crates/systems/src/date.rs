@@ -41,12 +41,14 @@ pub(crate) fn after_files(Folders { source, omissions, .. }: &Folders) -> u64 {
             if omissions.outputs.contains(&path) || metadata.is_dir() && (omissions.is_foreign)(&path) {
                 continue;
             }
-            if metadata.is_dir() {
-                folders.push_back(path);
-            } else {
+            // A folder that gets our results changes with each run.
+            if !omissions.outputs.iter().any(|it| it.starts_with(&path)) {
                 // An archive gives its files old times, and a test's fixture may be from the far future.
                 let modified_s = Some(metadata.mtime()).filter(|it| *it < metadata.ctime() + 366 * DAY_S);
                 newest_s = newest_s.max(metadata.ctime()).max(modified_s.unwrap_or(0));
+            }
+            if metadata.is_dir() {
+                folders.push_back(path);
             }
         }
     }

@@ -255,6 +255,13 @@ impl Node {
         self.origin.landmarks.as_ref().is_some_and(|it| !self.path.starts_with(&it.project))
     }
 
+    /// Only such a folder keeps its time, since it can be a target of `make`. The time of the top folder
+    /// changes with each result that ovid writes there, and those around a project are used by others.
+    fn is_subfolder(&self) -> bool {
+        let top = self.origin.landmarks.as_ref().map_or(&self.origin.folder, |it| &it.project);
+        self.path != *top && self.path.starts_with(top)
+    }
+
     fn read_facts(&self) -> io::Result<Facts> {
         let metadata = match self.path.symlink_metadata() {
             Err(_) if self.is_around_project() => {
@@ -287,20 +294,21 @@ impl Node {
             facts.mode = metadata.mode() & 0o7777 | granted_bits(&self.path, &metadata);
             facts.owner = Some((metadata.uid(), metadata.gid()));
             facts.target.clone_from(&facts.literal_target);
-            // The time of a folder changes with each result that ovid writes there.
-            if !self.is_folder {
+            if !self.is_folder || self.is_subfolder() {
                 facts.modified_ns = facts.real_modified_ns;
             }
         } else if self.is_folder {
             facts.mode = if self.is_closed() { 0 } else { 0o755 };
+            if self.is_subfolder() {
+                facts.modified_ns = if is_project { disguised_ns(&metadata) } else { facts.real_modified_ns };
+            }
         } else if let Some(target) = target {
             let target = if is_project { self.portable(target) } else { target };
             facts.target = Some(target.into_os_string().into_vec());
         } else {
             if is_project {
                 facts.mode |= 0o600;
-                // `make` must see that a source is newer than its product, so the nanoseconds keep the order.
-                facts.modified_ns += i128::from(metadata.mtime() - OLDEST_SECONDS).clamp(0, 999_999_999);
+                facts.modified_ns = disguised_ns(&metadata);
             }
             if !is_project || self.has_bytecode() {
                 facts.modified_ns = facts.real_modified_ns;
@@ -384,6 +392,11 @@ fn granted_bits(path: &Path, metadata: &Metadata) -> u32 {
         .into_iter()
         .filter(|bit| metadata.mode() & bit == 0);
     missing.filter(is_granted).map(|bit| bit << 3 | bit).sum()
+}
+
+/// `make` must see that a source is newer than its product, so the nanoseconds keep the order.
+fn disguised_ns(metadata: &Metadata) -> i128 {
+    MODIFIED_NS + i128::from(metadata.mtime() - OLDEST_SECONDS).clamp(0, 999_999_999)
 }
 
 fn modified_ns(metadata: &Metadata) -> i128 {

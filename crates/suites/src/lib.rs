@@ -2,9 +2,9 @@
 //!
 //! Before the first seed, its command becomes a list of [`Part`]s by [`preparation`]: a known [`runner`] is
 //! told to report every test, and compiling happens once. A part that has ended gives a [`Reading`], from the
-//! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML, from [`tap`]
-//! or from a script's [`verdicts`]. Its [`timeline`] says what may have made a test fail. [`Progress`] judges
-//! the readings of one seed, and [`totals`] each test over all seeds.
+//! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML, from [`tap`],
+//! from an autograder for [`gradescope`] or from a script's [`verdicts`]. Its [`timeline`] says what may have
+//! made a test fail. [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
 //!
 //! This crate does not depend on a cluster. The caller runs each part and provides its [`Outputs`].
 //!
@@ -14,6 +14,7 @@
 
 mod ctest;
 mod go;
+mod gradescope;
 mod junit;
 mod libtest;
 mod part;
@@ -43,7 +44,7 @@ pub use self::timeline::{Difference, DifferenceKind};
 #[expect(clippy::struct_excessive_bools, reason = "they follow from flags")]
 pub struct Suite {
     pub command: Option<Command>,
-    /// Where the command writes `JUnit` XML.
+    /// Where the command writes `JUnit` XML, or Gradescope's JSON.
     pub results: Option<PathBuf>,
     /// The commands that are one test each, with their names.
     pub cases: Vec<(String, Command)>,
@@ -60,6 +61,8 @@ pub struct Suite {
     pub is_bare: bool,
     /// Whether it earns points, so that a silent test binary may be an early exit of a wrong upload.
     pub is_graded: bool,
+    /// Set if it may import an upload's Python modules. These files are the lab's own.
+    pub lab_files: Option<Vec<String>>,
     /// Whether the runners that can name their tests without running them only do that. Cases are left out.
     pub only_lists: bool,
     /// The names after `--test`.

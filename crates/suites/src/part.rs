@@ -6,9 +6,9 @@ use std::{fs, io};
 use ovid_shell::{Command, Ending};
 use serde_json::json;
 
-use crate::reading::{Distinct, Failure, Outcome, Reading, TestResult};
+use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult};
 use crate::runner::{self, Format};
-use crate::{FOLDER, Suite, ctest, go, junit, libtest, reporters, tap, verdicts};
+use crate::{FOLDER, Suite, ctest, go, gradescope, junit, libtest, reporters, tap, verdicts};
 
 /// One command of a suite.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct Part {
     pub(crate) prefix: String,
     /// The test binary that it needs in [`FOLDER`].
     pub(crate) binary: Option<PathBuf>,
-    /// The XML files that earlier runs have left in the user's folder.
+    /// The reports that earlier runs have left in the user's folder.
     pub(crate) old_reports: Vec<PathBuf>,
 }
 
@@ -37,6 +37,12 @@ pub(crate) enum Source {
     Script,
     /// A file or folder in the test's folder.
     Junit(PathBuf),
+    /// An autograder, whose exit status does not count. Its results are in the first of these files that it
+    /// writes, or else, if it `may_print` them, on its standard output.
+    Gradescope {
+        paths: Vec<PathBuf>,
+        may_print: bool,
+    },
     /// The part is one test with this name.
     Case(String),
 }
@@ -58,7 +64,7 @@ pub trait Outputs {
     /// A file in [`FOLDER`](crate::FOLDER), or nothing if it is missing.
     fn suite_file(&self, name: &'static str) -> io::Result<String>;
     /// The reports that the part has written to `results`; see [`is_report`].
-    fn xml_reports(&self, results: &Path) -> io::Result<Vec<String>>;
+    fn reports(&self, results: &Path) -> io::Result<Vec<String>>;
     /// The files for which [`is_runner_report`] holds, and which the part has written in its own folder or in
     /// [`FOLDER`].
     fn runner_reports(&self) -> io::Result<Vec<String>>;
@@ -69,9 +75,10 @@ pub struct Installation {
     binary: Option<PathBuf>,
     /// The names of the chosen tests, as JSON, if it has reporters.
     chosen: Option<String>,
+    lab_files: Option<String>,
     formats: Vec<Format>,
     /// Where earlier parts may have written reports, in the test's folder. These must be removed.
-    pub results: Option<PathBuf>,
+    pub results: Vec<PathBuf>,
     /// So must these files of the user's. Otherwise a command could touch an old report, or append to it.
     pub old_reports: Vec<PathBuf>,
 }
@@ -92,6 +99,9 @@ impl Installation {
             let own = [(reporters::CHOSEN, &**chosen), (reporters::EVENTS, "")];
             let all = reporters::FILES.into_iter().chain(own);
             files.extend(all.map(|(name, text)| (name.into(), text.into(), 0o666)));
+        }
+        if let Some(names) = &self.lab_files {
+            files.push((reporters::LAB_FILES.into(), names.clone().into(), 0o644));
         }
         if self.formats.contains(&Format::Libtest) || self.formats.contains(&Format::LibtestList) {
             files.push((libtest::LIST.into(), Vec::new(), 0o666));
@@ -128,11 +138,17 @@ impl Part {
 
     pub fn installation(&self, suite: &Suite) -> Installation {
         let chosen = if self.is_case() { &[] } else { &suite.chosen[..] };
+        let has_reporters = self.formats.contains(&Format::Events) || suite.lab_files.is_some();
         Installation {
             binary: self.binary.clone(),
-            chosen: self.formats.contains(&Format::Events).then(|| json!(chosen).to_string()),
+            chosen: has_reporters.then(|| json!(chosen).to_string()),
+            lab_files: suite.lab_files.as_ref().map(|names| names.join("\0")),
             formats: self.formats.clone(),
-            results: suite.results.clone().filter(|_| matches!(self.source, Source::Junit(_))),
+            results: match &self.source {
+                Source::Junit(path) => vec![path.clone()],
+                Source::Gradescope { paths, .. } => paths.clone(),
+                _ => Vec::new(),
+            },
             old_reports: self.old_reports.clone(),
         }
     }
@@ -157,11 +173,21 @@ impl Part {
                 }
             }
             Source::Junit(path) => {
-                for xml in outputs.xml_reports(path)? {
+                for xml in outputs.reports(path)? {
                     match junit::read(&xml) {
                         Ok(found) => reading.append("", found),
                         Err(error) => doubt = Some(format!("{} is not JUnit XML: {error}.", path.display())),
                     }
+                }
+            }
+            Source::Gradescope { paths, may_print } => {
+                let printed = may_print.then(|| output.clone());
+                match first_written(outputs, paths)?.or(printed).map(|json| gradescope::read(&json)) {
+                    Some(Ok(found)) => reading = found,
+                    Some(Err(error)) => {
+                        doubt = Some(format!("The results are not in Gradescope's format: {error}."));
+                    }
+                    None => {}
                 }
             }
             Source::Case(name) => {
@@ -185,11 +211,16 @@ impl Part {
         // A runner that only lists has no failures to explain another status.
         reading.may_lack_tests |=
             suite.only_lists && !matches!(ending.code, Some(0 | NO_TESTS)) && !reading.has_failure();
+        // Without points, the overall result is of interest only if there is no other.
+        if !suite.is_graded && reading.tests.len() > 1 {
+            reading.tests.retain(|test| test.name != OVERALL);
+        }
         let mut distinct = Distinct::default();
         distinct.add(reading.tests);
         reading.tests = distinct.tests;
-        for test in
-            reading.tests.iter_mut().filter(|it| it.outcome == Outcome::Failed && it.message.is_empty())
+        // What an autograder prints is only for the teacher.
+        let is_unexplained = |it: &TestResult| it.message.is_empty() && !it.grading.is_mark;
+        for test in reading.tests.iter_mut().filter(|it| it.outcome == Outcome::Failed && is_unexplained(it))
         {
             ending.unquoted_output().trim().clone_into(&mut test.message);
         }
@@ -227,13 +258,18 @@ impl Part {
                     ctest::add_spans(&mut reading, output);
                     continue;
                 }
+                // Any script may have a file of this name for another purpose.
+                Format::Gradescope if reading.is_empty() => {
+                    let json = first_written(outputs, &gradescope::PATHS.map(PathBuf::from))?;
+                    json.and_then(|json| gradescope::read(&json).ok()).unwrap_or_default()
+                }
                 // A runner with a reporter may print TAP too.
                 Format::Tap if reading.is_empty() => tap::read(output),
                 Format::Verdicts if reading.is_empty() => {
                     let both = [output, &outputs.standard_error()?].join("\n");
                     verdicts::read(&both, suite.verdicts.as_ref())
                 }
-                Format::Tap | Format::Verdicts => continue,
+                Format::Gradescope | Format::Tap | Format::Verdicts => continue,
             };
             reading.append(&self.prefix, found);
         }
@@ -290,6 +326,8 @@ impl Part {
         let has_no_tests = reading.has_ended && reading.tests.is_empty() && ending.code == Some(NO_TESTS);
         // With `--test`, the failure that explains the status may be that of another test.
         let is_explained = ending.code == Some(0) || has_no_tests || reading.has_failure();
+        let is_explained =
+            is_explained || reading.has_ended && matches!(self.source, Source::Gradescope { .. });
         if is_explained && reading.error.is_none() {
             return None;
         }
@@ -318,6 +356,10 @@ pub fn is_runner_report(path: &Path) -> bool {
     junit::is_xml(path) && (is_in(FOLDER) || is_of_console || is_of_nextest || is_of_java && has_folder)
 }
 
+fn first_written(outputs: &impl Outputs, paths: &[PathBuf]) -> io::Result<Option<String>> {
+    paths.iter().find_map(|path| outputs.reports(path).map(|mut texts| texts.pop()).transpose()).transpose()
+}
+
 /// A command as a test, which has failed if there is a reason `why`.
 fn single_test(name: &str, why: Option<String>, ending: &Ending) -> TestResult {
     let outcome = if why.is_some() { Outcome::Failed } else { Outcome::Passed };
@@ -331,14 +373,18 @@ fn single_test(name: &str, why: Option<String>, ending: &Ending) -> TestResult {
 fn explain_silence(part: &Part, reading: &Reading, suite: &Suite) -> String {
     match (&part.source, part.binary.as_ref().and_then(|path| path.file_name())) {
         (Source::Junit(path), _) => format!("The suite wrote no results to {}.", path.display()),
+        (Source::Gradescope { paths, .. }, _) => {
+            format!("The autograder wrote no results to {}.", paths[0].display())
+        }
         (_, Some(binary)) => format!("{} ended without reporting any tests.", binary.display()),
         _ if suite.is_bare || reading.has_silent_runner => format!(
             "`{}` reported no tests. Its runner may have exited early, or may not have loaded ovid's reporter.",
             part.title
         ),
         _ => format!(
-            "`{}` reported no tests. If it starts none of the known runners, name its JUnit XML in \
-             `results`, describe its lines in `verdicts`, or list commands under [test.cases]. A script may extend PYTHONPATH, but not replace it.",
+            "`{}` reported no tests. If it starts none of the known runners, name its JUnit XML or its \
+             JSON for Gradescope in `results`, describe its lines in `verdicts`, or list commands under \
+             [test.cases]. A script may extend PYTHONPATH, but not replace it.",
             part.title
         ),
     }

@@ -2,7 +2,7 @@
 
 mod compilation;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use ovid_shell::{self as shell, Command, Word};
@@ -10,7 +10,7 @@ use ovid_shell::{self as shell, Command, Word};
 pub use self::compilation::BuildFailure;
 use crate::part::{Part, Silence, Source};
 use crate::runner::{self, Format, Runner};
-use crate::{Suite, junit, reporters};
+use crate::{Suite, gradescope, junit, reporters};
 
 /// Runs the file's own script `build`, if it has one.
 pub fn build(script: Option<&Command>, base: &Path) -> anyhow::Result<()> {
@@ -26,7 +26,9 @@ impl Suite {
         assert!(self.parts.is_none(), "a suite is prepared once");
         let mut parts = Vec::new();
         if let Some(command) = &self.command {
-            if let Some(path) = &self.results {
+            if let Some(part) = autograder(self, command, base) {
+                parts.push(part);
+            } else if let Some(path) = &self.results {
                 parts.push(with_results(command, path, base));
             } else if self.verdicts.is_some() {
                 parts.push(Part { formats: vec![Format::Verdicts], ..Part::new(command, Source::Runners) });
@@ -45,9 +47,34 @@ impl Suite {
         let is_chosen = |name| !self.only_lists && (self.chosen.is_empty() || self.chosen.contains(name));
         let cases = self.cases.iter().filter(|(name, _)| is_chosen(name));
         parts.extend(cases.map(|(name, command)| case(self, name, command, base)));
+        if self.lab_files.is_some() {
+            for part in &mut parts {
+                reporters::watch_imports(&mut part.command);
+            }
+        }
         self.parts = Some(parts);
         Ok(())
     }
+}
+
+/// The part for a command whose results are known to be in Gradescope's format.
+fn autograder(suite: &Suite, command: &Command, base: &Path) -> Option<Part> {
+    let commands = shell::commands(&command.text);
+    let is_named = commands.iter().flatten().any(|word| word.name() == gradescope::PROGRAM);
+    let may_print = suite.is_graded && commands.iter().any(|words| runner::has_post_processor(words, base));
+    let paths = match &suite.results {
+        Some(path) if path.extension().is_some_and(|it| it == "json") => vec![path.clone()],
+        None if (is_named || may_print)
+            && suite.verdicts.is_none()
+            && !suite.is_bare
+            && !suite.is_implied =>
+        {
+            gradescope::PATHS.map(PathBuf::from).to_vec()
+        }
+        _ => return None,
+    };
+    let old_reports = paths.iter().filter(|path| base.join(path).is_file()).cloned().collect();
+    Some(Part { old_reports, ..Part::new(command, Source::Gradescope { paths, may_print }) })
 }
 
 /// A part that runs a whole command on the test's host.
@@ -92,14 +119,14 @@ fn whole(suite: &Suite, original: &Command, base: &Path, chosen: &[String]) -> P
         |&runner: &Runner| if lists(runner) && !is_script { Format::GoList } else { runner.format() };
     part.formats = runners.iter().map(format).collect();
     part.formats.dedup();
+    // Elsewhere a silent command is judged by its status, which a file or a line that looks like a result must
+    // not change.
+    let is_suite_of_file = is_script && !suite.is_bare && !suite.is_implied;
+    part.formats.extend(is_suite_of_file.then_some(Format::Gradescope));
     if is_script || runners == [Runner::Node] {
         part.formats.push(Format::Tap);
     }
-    // Elsewhere a silent command is judged by its status, which a line that looks like a verdict must not
-    // change.
-    if is_script && !suite.is_bare && !suite.is_implied {
-        part.formats.push(Format::Verdicts);
-    }
+    part.formats.extend(is_suite_of_file.then_some(Format::Verdicts));
     part
 }
 

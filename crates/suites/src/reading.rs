@@ -24,17 +24,21 @@ pub struct TestResult {
     pub computes: bool,
 }
 
-/// What only the grader needs to know of a test. The numbers and words are those of `gradescope-utils`.
+/// What only the grader needs to know of a test. The numbers and words are those of Gradescope.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Grading {
     /// Whether its runner has named it without running it, and so can also run it alone. It counts as
     /// skipped.
     pub(crate) is_listed: bool,
-    weight: Option<f64>,
+    pub(crate) weight: Option<f64>,
     /// The points that the test has given itself.
-    score: Option<f64>,
-    visibility: Option<String>,
+    pub(crate) score: Option<f64>,
+    pub(crate) visibility: Option<String>,
+    /// Whether a script has given the score. Unlike a runner, it may name other tests or weights in each run.
+    pub(crate) is_mark: bool,
+    /// The name that the script has used for an earlier test too.
+    pub(crate) repeats: Option<String>,
 }
 
 /// Of several reports about one test, the greatest counts.
@@ -151,6 +155,31 @@ impl Reading {
         self.tests.push(test);
     }
 
+    /// Adds what a script says about all its tests together. It is no test, and so counts as skipped.
+    pub(crate) fn add_overall(&mut self, grading: Grading, message: String) {
+        let grading = Grading { is_mark: true, ..grading };
+        self.tests
+            .push(TestResult { grading, ..TestResult::new(OVERALL.to_owned(), Outcome::Skipped, message) });
+    }
+
+    /// Keeps the tests of one name apart, as `name`, `name[2]` and so on.
+    pub(crate) fn number_repeats(&mut self) {
+        let mut taken: SortedSet<_> = self.tests.iter().map(|test| test.name.clone()).collect();
+        let mut numbers = SortedMap::<String, usize>::new();
+        numbers.insert(OVERALL.to_owned(), 1);
+        for test in &mut self.tests {
+            let number = numbers.entry(test.name.clone()).or_insert(0);
+            *number += 1;
+            if *number > 1 {
+                while !taken.insert(format!("{}[{number}]", test.name)) {
+                    *number += 1;
+                }
+                let numbered = format!("{}[{number}]", test.name);
+                test.grading.repeats = Some(std::mem::replace(&mut test.name, numbered));
+            }
+        }
+    }
+
     pub(crate) fn begin_span(&mut self, test: &str, from: Option<Mark>) {
         self.open_spans.insert(test.to_owned(), self.spans.len());
         self.spans.push(Span { test: test.to_owned(), from, to: None });
@@ -219,3 +248,6 @@ impl Distinct {
         }
     }
 }
+
+/// The grader knows this name.
+pub(crate) const OVERALL: &str = "(overall)";

@@ -63,6 +63,13 @@ pub(crate) fn only_list(command: &mut Command) {
     command.env.insert("OVID_LISTING".to_owned(), "1".to_owned());
 }
 
+/// Makes Python notice an upload that ends the process, or starts a runner, while it is imported.
+pub(crate) fn watch_imports(command: &mut Command) {
+    // Python ignores the second entry if its reporter is attached too.
+    load(command, Runner::Python);
+    command.text.insert_str(0, "export OVID_GRADED_FOLDER=\"$PWD\"; ");
+}
+
 /// Only reports the test files of `node --test` that exit early, and leaves the runner's reporters alone.
 pub(crate) fn watch_node_files(command: &mut Command) {
     load(command, Runner::Node);
@@ -166,11 +173,12 @@ fn with_prefix(line: &str, name: &str, prefix: &str) -> String {
     result
 }
 
-pub(crate) const FILES: [(&str, &str); 8] = [
+pub(crate) const FILES: [(&str, &str); 9] = [
     ("sitecustomize.py", include_str!("reporters/sitecustomize.py")),
     ("ovid_reporter.py", include_str!("reporters/ovid_reporter.py")),
     ("ovid_gradescope.py", include_str!("reporters/ovid_gradescope.py")),
     ("ovid_stand_ins.py", include_str!("reporters/ovid_stand_ins.py")),
+    ("ovid_imports.py", include_str!("reporters/ovid_imports.py")),
     ("preload.cjs", include_str!("reporters/preload.cjs")),
     ("node_reporter.cjs", include_str!("reporters/node_reporter.cjs")),
     ("jest_reporter.cjs", include_str!("reporters/jest_reporter.cjs")),
@@ -179,4 +187,6 @@ pub(crate) const FILES: [(&str, &str); 8] = [
 /// Python's reporter reads the first of these files, and all reporters write the second.
 pub(crate) const CHOSEN: &str = "chosen.json";
 pub(crate) const EVENTS: &str = "events.jsonl";
+/// For [`watch_imports`]: their names, separated by NUL.
+pub(crate) const LAB_FILES: &str = "lab-files";
 const VARIABLE: &str = "OVID_REPORTER";

@@ -33,6 +33,7 @@ pub(crate) enum Format {
     GoList,
     LibtestList,
     Junit,
+    Gradescope,
     Tap,
     Verdicts,
 }
@@ -100,14 +101,25 @@ pub(crate) fn go_list_flag(arguments: &[Word]) -> String {
 
 /// Whether a command runs a file that starts a runner of Python itself.
 pub(crate) fn is_python_test_script(words: &[Word], base: &Path) -> bool {
-    let [program, arguments @ ..] = shell::program(words) else { return false };
+    python_script(words, base)
+        .is_some_and(|text| text.contains("unittest.main(") || text.contains("pytest.main("))
+}
+
+/// Whether a command runs a file that changes the scores of `gradescope-utils` after all tests have run.
+pub(crate) fn has_post_processor(words: &[Word], base: &Path) -> bool {
+    python_script(words, base)
+        .is_some_and(|text| text.contains("JSONTestRunner") && text.contains("post_processor"))
+}
+
+/// The text of the file that a command starts, itself or through Python.
+fn python_script(words: &[Word], base: &Path) -> Option<String> {
+    let [program, arguments @ ..] = shell::program(words) else { return None };
     let script = if program.name().starts_with("python") {
         arguments.iter().find(|word| !word.text.starts_with('-'))
     } else {
         Some(program)
     };
-    let text = script.and_then(|word| std::fs::read_to_string(base.join(&word.text)).ok());
-    text.is_some_and(|text| text.contains("unittest.main(") || text.contains("pytest.main("))
+    std::fs::read_to_string(base.join(&script?.text)).ok()
 }
 
 impl Runner {

@@ -22,7 +22,7 @@ impl Outputs for Printed {
         Ok(String::new())
     }
 
-    fn xml_reports(&self, _: &Path) -> io::Result<Vec<String>> {
+    fn reports(&self, _: &Path) -> io::Result<Vec<String>> {
         Ok(Vec::new())
     }
 

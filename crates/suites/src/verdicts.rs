@@ -1,28 +1,29 @@
-//! Reads the lines in which a script prints a verdict for each of its tests.
+//! Reads the lines in which a script prints a verdict or a mark for each of its tests.
 //!
 //! Without a pattern of the user's, a line has the form `NAME: PASS` or `PASS: NAME`, with the usual
-//! decorations. A script has no plan and no end mark, so after a failure it may have left out its later
-//! tests.
+//! decorations, or else `NAME: 8/10`. A script has no plan and no end mark, so after a failure it may have
+//! left out its later tests.
 
 use std::ops::Range;
 use std::sync::LazyLock;
 
 use regex_lite::{Captures, Regex};
 
-use crate::reading::{Outcome, Reading};
+use crate::reading::{Grading, Outcome, Reading};
 
-/// `pattern` has the groups `name` and `passed`, and may span lines. A match in which the second takes no
-/// part is a failure.
+/// `pattern` has the group `name`, and `passed` or `score`, and may span lines. A match fails if `passed`
+/// takes no part in it, or else if `score` is below `max`.
 pub(crate) fn read(output: &str, pattern: Option<&Regex>) -> Reading {
     let text: String =
         COLOUR.replace_all(output, "").lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
-    let mut verdicts: Vec<_> = match pattern {
-        Some(pattern) => pattern.captures_iter(&text).filter_map(|found| Verdict::of(&found, 0)).collect(),
-        None => usual(&text),
-    };
+    let mut verdicts = pattern.map_or_else(|| usual(&text), |pattern| matches(&text, pattern));
+    if verdicts.is_empty() && pattern.is_none() {
+        verdicts = usual_marks(&text);
+    }
     verdicts.retain(|verdict| !verdict.name.is_empty());
+    let total = take_total(&mut verdicts);
     let mut reading = Reading::default();
-    for (place, Verdict { name, outcome, span }) in verdicts.iter().enumerate() {
+    for (place, Verdict { name, outcome, span, score, max }) in verdicts.iter().enumerate() {
         // What a test prints comes before its verdict, or else between its name and the next test.
         let details = if text[span.clone()].contains('\n') {
             span.start..verdicts.get(place + 1).map_or(text.len(), |next| next.span.start)
@@ -30,8 +31,14 @@ pub(crate) fn read(output: &str, pattern: Option<&Regex>) -> Reading {
             place.checked_sub(1).map_or(0, |earlier| verdicts[earlier].span.end)..span.end
         };
         reading.add(name, *outcome, &text[details]);
+        reading.tests[place].grading =
+            Grading { score: *score, weight: *max, is_mark: score.is_some(), ..Grading::default() };
     }
-    reading.may_lack_tests = reading.has_failure();
+    reading.number_repeats();
+    reading.may_lack_tests = reading.has_failure() && total.is_none();
+    if let Some(Verdict { score, max, .. }) = total {
+        reading.add_overall(Grading { score, weight: max, ..Grading::default() }, String::new());
+    }
     reading
 }
 
@@ -39,21 +46,55 @@ struct Verdict {
     name: String,
     outcome: Outcome,
     span: Range<usize>,
+    score: Option<f64>,
+    max: Option<f64>,
 }
 
 impl Verdict {
-    /// The text that was searched begins at `offset` in the output.
-    fn of(found: &Captures<'_>, offset: usize) -> Option<Self> {
-        let outcome = if found.name("passed").is_some() { Outcome::Passed } else { Outcome::Failed };
+    /// The text that `pattern` has searched begins at `offset` in the output.
+    fn of(pattern: &Regex, found: &Captures<'_>, offset: usize) -> Option<Self> {
+        let (score, max) = (number(found, "score"), number(found, "max"));
+        let has_passed = if pattern.capture_names().any(|group| group == Some("passed")) {
+            found.name("passed").is_some()
+        } else {
+            score.is_some_and(|score| score >= max.unwrap_or(0.0))
+        };
+        let outcome = if has_passed { Outcome::Passed } else { Outcome::Failed };
         let (name, whole) = (found.name("name")?.as_str().trim().to_owned(), found.get(0)?);
-        Some(Self { name, outcome, span: offset + whole.start()..offset + whole.end() })
+        let score = score.or(max.map(|max| if has_passed { max } else { 0.0 }));
+        Some(Self { name, outcome, span: offset + whole.start()..offset + whole.end(), score, max })
     }
+
+    fn is_total(&self) -> bool {
+        self.score.is_some() && NAME_OF_TOTAL.is_match(&self.name)
+    }
+}
+
+fn number(found: &Captures<'_>, group: &str) -> Option<f64> {
+    found.name(group)?.as_str().trim().parse().ok().filter(|it: &f64| it.is_finite())
+}
+
+/// If `passed` stands for full marks, as in `(?<passed>10/10)`, the fractions of all matches are marks.
+fn matches(text: &str, pattern: &Regex) -> Vec<Verdict> {
+    let has_fractions = FULL_MARKS.is_match(pattern.as_str());
+    let verdict = |found: Captures<'_>| {
+        let mut verdict = Verdict::of(pattern, &found, 0)?;
+        let rest = &text[found.name("name")?.end()..verdict.span.end];
+        if has_fractions
+            && verdict.score.is_none()
+            && let Some(mark) = FRACTION.captures(rest)
+        {
+            (verdict.score, verdict.max) = (number(&mark, "score"), number(&mark, "max"));
+        }
+        Some(verdict)
+    };
+    pattern.captures_iter(text).filter_map(verdict).collect()
 }
 
 fn usual(text: &str) -> Vec<Verdict> {
     let (mut verdicts, mut offset) = (Vec::new(), 0);
     for line in text.lines() {
-        let found = USUAL.iter().find_map(|pattern| Verdict::of(&pattern.captures(line)?, offset));
+        let found = USUAL.iter().find_map(|pattern| Verdict::of(pattern, &pattern.captures(line)?, offset));
         if let Some(mut verdict) = found.filter(|it| !TOTAL.is_match(&it.name)) {
             let reason = REASON.find(&verdict.name).filter(|_| verdict.outcome == Outcome::Failed);
             let end = reason.map_or(verdict.name.len(), |it| it.start());
@@ -63,6 +104,28 @@ fn usual(text: &str) -> Vec<Verdict> {
         offset += line.len() + 1;
     }
     verdicts
+}
+
+/// Nothing if they exceed the script's own total, since some of them are then subtotals or no marks at all.
+fn usual_marks(text: &str) -> Vec<Verdict> {
+    let mut marks = matches(text, &USUAL_MARK);
+    // A line such as `running 3/10` shows progress.
+    marks.retain(|it| it.is_total() || [":", "..."].iter().any(|sign| text[it.span.clone()].contains(sign)));
+    match marks.split_last() {
+        Some((last, others)) if last.is_total() && !has_room(last, others) => Vec::new(),
+        _ => marks,
+    }
+}
+
+/// Removes the last mark if it sums up the others.
+fn take_total(verdicts: &mut Vec<Verdict>) -> Option<Verdict> {
+    let (last, others) = verdicts.split_last()?;
+    let is_total = last.is_total() && has_room(last, others) && !others.is_empty();
+    verdicts.pop_if(|_| is_total)
+}
+
+fn has_room(total: &Verdict, others: &[Verdict]) -> bool {
+    total.max.is_none_or(|max| others.iter().filter_map(|it| it.max).sum::<f64>() <= max + 1e-6)
 }
 
 fn regex(text: &str) -> Regex {
@@ -77,6 +140,15 @@ static USUAL: LazyLock<[Regex; 2]> = LazyLock::new(|| {
             r"^[-=*#> ]*(?<name>\w.*?)(?::| *\.{{3,}}) *\[?{word}\]?[.!]?(?:(?:: | -+ | \(|, ).*)?$"
         )),
     ]
+});
+const MARK: &str = r"(?<score>-?\d+(?:\.\d+)?) *(?:/|out of) *(?<max>\d+(?:\.\d+)?)";
+static FRACTION: LazyLock<Regex> = LazyLock::new(|| regex(MARK));
+static USUAL_MARK: LazyLock<Regex> = LazyLock::new(|| {
+    regex(&format!(r"(?m)^[-=*#> ]*(?<name>\w.*?)(?:(?::| *\.{{3,}}) *| +){MARK}(?: (?:points|pts|marks))?$"))
+});
+static FULL_MARKS: LazyLock<Regex> = LazyLock::new(|| regex(r"<passed>\d+ ?/ ?\d+\)"));
+static NAME_OF_TOTAL: LazyLock<Regex> = LazyLock::new(|| {
+    regex(r"(?i)^(?:(?:your|grand|total|final|overall|sum|score|grade|points|marks?|result) ?)+$")
 });
 /// The rest of a summary such as `PASSED: 3 of 5`.
 static TOTAL: LazyLock<Regex> = LazyLock::new(|| regex(r"^\d+ *(?:$|[/,(|]|of |out |tests?\b)"));

@@ -165,6 +165,10 @@ pub struct SystemArgs {
     /// For the grader: a variable that the hosts inherit. Can be repeated
     #[arg(long = "variable", hide = true, value_name = "NAME", requires = "for_grader")]
     pub(crate) variables: Vec<String>,
+    /// For the grader: a file of the lab, which must be named if the suite may import an upload's Python
+    /// modules. Can be repeated
+    #[arg(long = "lab-file", hide = true, value_name = "PATH", requires = "for_grader")]
+    pub(crate) lab_files: Vec<String>,
     /// For the grader: instead of testing, compile the suite
     #[arg(long, hide = true, requires = "for_grader")]
     pub(crate) only_compile: bool,
@@ -261,6 +265,7 @@ impl SystemArgs {
             Some(suite) => {
                 suite.chosen.clone_from(&self.tests);
                 suite.only_lists = self.only_list;
+                suite.lab_files = (!self.lab_files.is_empty()).then(|| self.lab_files.clone());
                 (suite.is_bare, suite.is_graded) = (!self.command.is_empty(), self.for_grader);
             }
             None if self.tests.is_empty() => {}

@@ -6,7 +6,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -212,12 +212,16 @@ impl Outputs for Workspace {
         if path.exists() { read(&path) } else { Ok(String::new()) }
     }
 
-    fn xml_reports(&self, results: &Path) -> io::Result<Vec<String>> {
+    fn reports(&self, results: &Path) -> io::Result<Vec<String>> {
         let results = self.folder.join(results);
         let mut paths: Vec<_> =
             results.read_dir().into_iter().flatten().flatten().map(|it| it.path()).collect();
         paths.push(results.clone());
-        paths.retain(|path| path.is_file() && ovid_suites::is_report(path, &results));
+        // Unlike the time of modification, that of the last change cannot come from an archive.
+        let changed = |path: &Path| path.metadata().map(|it| (it.ctime(), it.ctime_nsec()));
+        let start = changed(&self.home.join(STAMP))?;
+        paths.retain(|path| path.is_file() && changed(path).is_ok_and(|it| it >= start));
+        paths.retain(|path| ovid_suites::is_report(path, &results));
         paths.sort();
         paths.iter().map(|path| read(path)).collect()
     }

@@ -3,7 +3,7 @@
 The best code to run it against is the lab's solution. Next come a stand-in without any code, the lab's skeleton and its
 starters, and last the uploads that are about to be graded. A runner that names its tests without running them is right
 with any code. Any other run may report too few tests, or a file that does not load as a test. So it counts alone only
-if it is the solution's, or if nothing has failed.
+if it is the solution's, or if nothing has failed. A script that gives marks may stop early without any failure.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from pathlib import Path
 
 from ovid_grader.commands import hidden_paths
 from ovid_grader.commands import options as command_line
+from ovid_grader.commands.listing_cache import ListingCache
 from ovid_grader.course.class_records import FOLDER as RECORDS
 from ovid_grader.course.class_records import Records
 from ovid_grader.intake import class_export, given_submission, scripts, uploads
@@ -29,7 +30,7 @@ from ovid_grader.judge.tester import Settings
 from ovid_grader.lab import suite_names
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.lab_files import Files
-from ovid_grader.lab.suite_listing import Listing, Test, without_parameters
+from ovid_grader.lab.suite_listing import OVERALL, Listing, Test, without_parameters
 from ovid_grader.lab.system_lab import FILE, WHOLE, SystemCase, SystemLab
 from ovid_grader.report.progress import Progress
 from ovid_grader.sandbox.isolation import Isolation
@@ -69,8 +70,17 @@ def find(lab: SystemLab, options: argparse.Namespace, progress: Progress) -> Lis
         isolation = command_line.isolation_of(options, False, sandboxes)
         stack.callback(isolation.release)
         work = stack.enter_context(contextlib.closing(WorkFolder())).path
-        search = _Search(lab, options, isolation, sandboxes, work, progress.show)
+        cache = ListingCache(lab, options, not isolation.why_no_virtual_time)
+        search = _Search(lab, options, isolation, sandboxes, work, progress.show, cache)
         listing = search.run()
+    # If most tests fail even with the best code, the machine may lack something that it will have later.
+    if listing and _is_mostly_right(listing):
+        cache.save()
+    elif listing and listing.has_marks() and listing.origin == SOLUTION:
+        lab.notes.append(
+            f"warning: the lab's solution earns only {_score(listing):g} points, so this machine may lack something "
+            "that the suite needs. Grade solution/ to see why"
+        )
     # The solution's trouble is the teacher's to fix. Otherwise the latest code was the most complete.
     origin = SOLUTION if SOLUTION in search.troubles else next(reversed(search.troubles), None)
     if origin is not None and (listing is None or (origin == SOLUTION and listing.origin != SOLUTION)):
@@ -98,6 +108,7 @@ class _Search:
     sandboxes: Sandboxes
     work: str
     show: Callable[[str], None]
+    cache: ListingCache
     troubles: dict[str, str] = field(default_factory=dict)  # what went wrong with each kind of code
 
     def run(self) -> Listing | None:
@@ -114,6 +125,12 @@ class _Search:
             if _is_certain(listing) and any(listing.names() == other.names() for other in certain):
                 return self._joined(listing, [each for each in doubtful if each.origin != UPLOADS])
             (certain if _is_certain(listing) else doubtful).append(listing)
+        if with_total := [listing for listing in doubtful if OVERALL in listing.names()]:
+            # The scores are right with any list, since the overall result has the rest.
+            best = max(with_total, key=lambda it: (_score(it), len(it.tests)))
+            return replace(
+                best, warnings=[f"warning: an upload can affect the maximum of the points. {REMEDY}"]
+            )
         best = max(certain or doubtful, key=lambda it: (len(it.names("passed")), len(it.tests)))
         if not certain and (self._names_in_source() or not (best.names("passed") or len(best.tests) > 1)):
             return None
@@ -185,6 +202,16 @@ class _Search:
                         yield uploads.prepare(attempt, os.path.join(self.work, str(number)), markers).folder
 
     def _list(self, origin: str, folder: str) -> Listing:
+        key = self.cache.key_of(origin, folder)
+        if (kept := self.cache.get(key)) is None:
+            kept = self._list_afresh(origin, folder), self.troubles.get(origin)
+            self.cache.add(key, *kept)
+        listing, trouble = kept
+        if trouble is not None:
+            self.troubles[origin] = trouble
+        return listing
+
+    def _list_afresh(self, origin: str, folder: str) -> Listing:
         self.show(f"listing the tests with {origin}")
         with contextlib.closing(self._submission(origin, folder)) as submission:
             limits = command_line.limits_of(self.options)
@@ -199,6 +226,9 @@ class _Search:
             listing = self._run(tester, origin, False)
             if self.lab.hidden_files:
                 listing = listing.with_hidden(self._run(tester, origin, True))
+        if listing.has_marks():
+            is_complete = listing.is_complete and (origin == SOLUTION or OVERALL not in listing.names())
+            return Listing(listing.tests, is_complete, origin).with_maxima(origin == SOLUTION)
         # The solution may skip a whole module. For other code, that may hide the tests that it would fail.
         lacks_module = origin != SOLUTION and any(map(SKIPPED_MODULE.search, listing.names("skipped")))
         return Listing(
@@ -229,6 +259,14 @@ class _Search:
             return listing
         if not listing.is_complete and not self.lab.has_servers(case):
             return run(None, ["--only-list"])
+        has_full_marks = all(it.weight is not None and it.outcome == "passed" for it in listing.tests[:-1])
+        if (
+            OVERALL in listing.names()
+            and not (has_full_marks and listing.tests[:-1])
+            and not self.lab.has_servers(case)
+        ):
+            # The maxima must not suffer from a failure that only virtual time has.
+            return max(listing, run(None, ["--only-list"]), key=_score)
         files = self.lab.files | self.lab.hidden_files
         if listing.names("") and any("skip" in file.text.lower() for file in files.values()):
             # Only a run shows the tests that are skipped on a condition, alone or with their module.
@@ -294,6 +332,18 @@ def _is_certain(listing: Listing) -> bool:
         and bool(listing.names() - listing.names("skipped"))
         and not listing.names("failed")
     )
+
+
+def _is_mostly_right(listing: Listing) -> bool:
+    if listing.has_marks():
+        return 2 * _score(listing) > sum(test.weight or 0.0 for test in listing.tests)
+    return 2 * len(listing.names("failed")) < len(listing.tests)
+
+
+def _score(listing: Listing) -> float:
+    """What a script has given to the code that it ran with."""
+    scores = {test.name: test.score or 0.0 for test in listing.tests}
+    return scores.get(OVERALL, sum(scores.values()))
 
 
 def _of_cargo_targets(tests: list[Test], files: Files) -> list[Test]:

@@ -19,12 +19,7 @@ def write(files: Files, tree: str, uid: int | None) -> list[str]:
     """Returns the names under which the tree had something else."""
     replaced = []
     for name, file in sorted(files.items()):
-        for parent in reversed(Path(name).parents):
-            folder = Path(tree, parent)
-            if folder.is_symlink() or not folder.is_dir():
-                folder.unlink(missing_ok=True)
-                folder.mkdir()
-                _hand_over(folder, 0o755, uid)
+        make_folder(os.path.dirname(name), tree, uid)
         path = Path(tree, name)
         if not _has(path, file.data):
             replaced += [name] * os.path.lexists(path)
@@ -34,6 +29,16 @@ def write(files: Files, tree: str, uid: int | None) -> list[str]:
             path.write_bytes(file.data)
         _hand_over(path, file.mode, uid)
     return replaced
+
+
+def make_folder(name: str, tree: str, uid: int | None) -> None:
+    """Replaces whatever else is in its way."""
+    for each in reversed([Path(name), *Path(name).parents]):
+        folder = Path(tree, each)
+        if folder.is_symlink() or not folder.is_dir():
+            folder.unlink(missing_ok=True)
+            folder.mkdir()
+            _hand_over(folder, 0o755, uid)
 
 
 def drop(patterns: tuple[str, ...], kept: set[str], tree: str) -> list[str]:

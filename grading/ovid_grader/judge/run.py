@@ -36,6 +36,7 @@ from ovid_grader.lab.cases import Case
 from ovid_grader.lab.lab_folder import ScriptLab
 from ovid_grader.lab.lab_model import GENERATED
 from ovid_grader.lab.maelstrom_lab import MaelstromLab
+from ovid_grader.lab.suite_listing import OVERALL
 from ovid_grader.lab.system_lab import SystemLab
 from ovid_master.trace import report
 
@@ -63,17 +64,19 @@ class Result:
     checks: Checks = field(default_factory=Checks)
     failed: Case | None = None  # with the script and the seed of the run that failed
     shown: Case | None = None  # selects the run in virtual time that the page shows
-    credit: float = 0.0  # the part of its points that a wrong test earns
-
-    @property
-    def share(self) -> float:
-        """The part of its points that the test earns."""
-        return 1.0 if self.verdict == CORRECT else self.credit
+    credit: float = 0.0  # see `Case.score`
+    extra: float = 0.0  # likewise
 
     @property
     def score(self) -> float:
         """Points earned."""
-        return self.case.points * self.share
+        return self.case.score(self.verdict == CORRECT, self.credit, self.extra)
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether it is the overall result of a script, and adds nothing to the other tests."""
+        has_news = self.case.points or self.score or self.findings or self.verdict != CORRECT
+        return self.case.name == OVERALL and not has_news
 
     def line(self) -> str:
         """The one line of a test."""
@@ -81,7 +84,7 @@ class Result:
             cause = "" if self.checks.is_inconclusive else ", because its search did not finish"
             reason = f" (undecided{cause})" * self.checks.is_withheld
             return f"{self.case.name} {self.verdict}{reason}"
-        credit = f"; {self.score:g} of {self.case.points:g} points" * bool(self.credit)
+        credit = f"; {self.score:g} of {self.case.points:g} points" * bool(self.credit or self.extra)
         return f"{self.case.name} {self.verdict} ({self.seconds:.1f} s{self.remark}{credit})"
 
     def text(self) -> str:
@@ -392,6 +395,7 @@ class Runner:
             wrong_runs,
             attempt.seconds,
             credit=attempt.credit,
+            extra=attempt.extra,
         )
 
     def _apply_rerun(self, result: Result, first: Attempt, second: Attempt) -> Attempt:
@@ -499,7 +503,7 @@ def merge(case: Case, results: list[Result], repeat: int = 1) -> Result:
     merged = Result(case, shown.verdict, statistics.median(result.seconds for result in ran))
     merged.findings, merged.came = shown.findings, shown.came
     merged.checks, merged.failed, merged.shown = shown.checks, shown.failed, shown.shown
-    merged.credit = min((result.credit for result in wrong), default=0.0)
+    merged.credit, merged.extra = min((result.credit, result.extra) for result in wrong or ran)
     merged.runs, merged.wrong_runs = len(ran), len(wrong)
     merged.seconds_max = max(result.seconds for result in ran)
     merged.remark = f", median of {len(ran)} runs" + (f"; {len(wrong)} of them wrong" if wrong else "")

@@ -93,7 +93,7 @@ class SecondOpinion:
         return replace(real, findings=real.findings + details, fallback=f"in virtual time, {why}")
 
     def _of_failure(self, case: SystemCase, first: Attempt, real: Attempt) -> Attempt:
-        if not real.correct and real.credit <= first.credit:
+        if not real.correct and (real.credit, real.extra) <= (first.credit, first.extra):
             first.findings += notes("it fails on Linux itself too")
             return first
         if not self.never_passes(case, SEEDS):

@@ -13,9 +13,10 @@ import threading
 from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from ovid_grader.intake import toolchains
-from ovid_grader.judge import system_verdict
+from ovid_grader.judge import system_scores, system_verdict
 from ovid_grader.judge.findings import REPEAT, for_operator, notes
 from ovid_grader.judge.second_opinion import SEEDS, WAITING_SECONDS, SecondOpinion
 from ovid_grader.judge.submission import SERVERS, BuildFailed, Submission
@@ -23,9 +24,9 @@ from ovid_grader.judge.system_tree import Trees
 from ovid_grader.judge.system_verdict import Run
 from ovid_grader.judge.tester import NO_VISIT, Attempt, Settings, Tester, Visit
 from ovid_grader.judge.traces import MASTER_TRACE
-from ovid_grader.lab import suite_names
+from ovid_grader.lab import suite_autograder, suite_names
 from ovid_grader.lab.cases import Case
-from ovid_grader.lab.system_lab import SystemCase, SystemLab
+from ovid_grader.lab.system_lab import FILE, SystemCase, SystemLab
 from ovid_grader.sandbox.order import Limits
 from ovid_grader.sandbox.system_results import REPORT, STORE
 
@@ -45,6 +46,7 @@ class SystemTester(Tester):
         self._lock = threading.Lock()
         self._shared_locks: dict[object, threading.Lock] = defaultdict(threading.Lock)
         self._shared: dict[object, Run] = {}
+        self._import_flags = _import_flags(lab, submission)
 
     def attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
         """One run of one test. The pace has no effect."""
@@ -81,7 +83,7 @@ class SystemTester(Tester):
         if case.is_together or not is_of_suite or not any(name.endswith(".py") for name in names):
             return alone
         whole = self._attempt(replace(case, is_together=True), logs_calls=False)
-        is_better = whole.correct or whole.credit > alone.credit
+        is_better = whole.correct or (whole.credit, whole.extra) > (alone.credit, alone.extra)
         if not is_better or (case.seed is not None and not self._never_passes(case, SEEDS)):
             whole.drop_traces()
             return alone
@@ -115,7 +117,8 @@ class SystemTester(Tester):
             if program := self._missing_program(said):
                 return replace(Attempt.unavailable(toolchains.explain(program)), traces=attempt.traces)
             attempt.findings += notes(*self.submission.remarks)
-            if case.seed is not None:
+            # Only the grader gives an autograder its folders.
+            if case.seed is not None and not self._lab.is_autograder():
                 command = shlex.join(["ovid", "test", case.system, *_arguments(case)])
                 attempt.findings.append(
                     for_operator(REPEAT, f"to search without the grader, after a build: {command}")
@@ -164,6 +167,7 @@ class SystemTester(Tester):
         ]
         words += [f"--server-folder=../{SERVERS}"] * self._lab.has_servers(case) + self.submission.image_flags
         words += [f"--variable={name}" for name in (*OF_TOOLCHAINS, *self.submission.kept_environment)]
+        words += self._import_flags
         if not case.is_together or visit is not NO_VISIT:
             return self._start(words, tree, limits, visit)
         key = (tree, *words)
@@ -180,26 +184,53 @@ class SystemTester(Tester):
             return [*words, f"--store={store}", f"--json={store}/{REPORT}"]
 
         folder = Path(tempfile.mkdtemp(prefix="trace-", dir=self.submission.work))
-        finished = self.submission.run_ovid(limits, command, str(folder), tree, visit.console)
-        report = {"error": finished.stderr.decode(errors="replace")}
+        finished = self.submission.run_ovid(
+            limits, command, str(folder), tree, visit.console, self._variables()
+        )
+        report: dict[str, Any] = {"error": finished.stderr.decode(errors="replace")}
         with contextlib.suppress(OSError, ValueError):
             # On Linux, the suite can write to the store.
             report = json.loads(finished.stdout if "--on-linux" in words else (folder / REPORT).read_bytes())
         if "--on-linux" in words and "error" in report:
             with contextlib.suppress(OSError, ValueError):
                 report["build_failed"] = json.loads((folder / REPORT).read_bytes())["build_failed"]
+        for seed in report.get("seeds", [report]):
+            if "tests" in seed and self._lab.listed:
+                seed["tests"] = system_scores.settle(seed["tests"], self._lab.listed)
         (folder / REPORT).unlink(missing_ok=True)
         with contextlib.suppress(FileNotFoundError):
             (folder / "trace.jsonl").rename(folder / MASTER_TRACE)
         return Run(finished, limits, report, str(folder))
 
+    def _variables(self) -> dict[str, str]:
+        tools = os.path.join(self.submission.shown_folder, suite_autograder.TOOLS)
+        return {"PATH": f"{tools}:{self.submission.variables()['PATH']}"} if self._lab.tools() else {}
+
     def _own_files(self, case: SystemCase, run: Run) -> str | None:
         """The runner changes and deletes the files of an attempt."""
         if not case.is_together:
             return run.folder
+        # A trace has all that the run has printed. A class gives its traces to the students.
+        is_allowed = self.settings.traces is None and not self._lab.has_hidden_public_tests()
+        if self._lab.shares_run_with_secrets(case) and not is_allowed:
+            return None
         if copy := self.new_trace_folder():
             shutil.copytree(run.folder, copy, dirs_exist_ok=True)
         return copy
+
+
+def _import_flags(lab: SystemLab, submission: Submission) -> list[str]:
+    """Lets `ovid test` tell the lab's Python files from those of the upload, if the suite could import these."""
+    if not lab.is_shared or not any(Path(submission.built).rglob("*.py")):
+        return []
+    names = [name for name, file in (lab.files | lab.hidden_files).items() if _may_be_python(name, file.data)]
+    if lab.has_gradescope_folders():
+        names = [suite_autograder.PROGRAM, *(f"{suite_autograder.SOURCE}/{name}" for name in names)]
+    return [f"--lab-file={name}" for name in (FILE, *names)]
+
+
+def _may_be_python(name: str, data: bytes) -> bool:
+    return name.endswith(".py") or data.startswith(b"#!")
 
 
 def _arguments(case: SystemCase) -> list[str]:

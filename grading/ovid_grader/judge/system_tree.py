@@ -12,6 +12,7 @@ import threading
 
 from ovid_grader.judge import overlay
 from ovid_grader.judge.submission import SERVERS, BuildFailed, Submission
+from ovid_grader.lab import suite_autograder
 from ovid_grader.lab.lab_files import File, Files
 from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.sandbox.system_results import STORE
@@ -20,7 +21,6 @@ from ovid_grader.sandbox.work_folder import remove_tree
 
 # `ovid test` compiles for these commands.
 COMPILER = re.compile(r"\b(go|cargo)( +\+\S+)? +test\b")
-GRADESCOPE_FOLDER = re.compile(rb"/autograder/(source|submission|results)\b")
 
 
 class Trees:
@@ -46,15 +46,11 @@ class Trees:
         files = lab.files | lab.hidden_files if has_hidden_files else lab.files
         files = {name: file for name, file in files.items() if not lab.images.is_archived(name)}
         suite = submission.new_tree()
-        if lab.is_shared and has_hidden_files:
-            # The build may compile the suite.
-            with submission.rebuilt(files) as other:
-                copy_tree(other.built, suite, uid, [])
-        elif lab.is_shared:
-            copy_tree(submission.built, suite, uid, [])
-        if lab.is_shared and any(b"pytest" in file.data for file in files.values()):
-            overlay.disable_pytest_settings({*files, *lab.required()}, suite)
-        overlay.write(self._off_gradescope(files), suite, uid)
+        if lab.has_gradescope_folders():
+            self._fill_as_gradescope(suite, files)
+        else:
+            self._fill(suite, files, has_hidden_files)
+        overlay.write(lab.tools(), suite, uid)
         systems = sorted(lab.systems() & files.keys())
         if re.search(r"\bgo\b", lab.commands()) or any(map(_calls_go, files.values())):
             submission.lend_go_cache(suite)
@@ -67,15 +63,27 @@ class Trees:
             overlay.write(lab.for_servers(files), servers, uid)
         return suite
 
-    def _off_gradescope(self, files: Files) -> Files:
-        """A suite that was written for Gradescope finds all three of its folders in its own."""
-        folder = os.fsencode(self._submission.shown_folder)
-        return {
-            name: file
-            if b"\0" in file.data
-            else file._replace(data=GRADESCOPE_FOLDER.sub(lambda _: folder, file.data))
-            for name, file in files.items()
-        }
+    def _fill(self, suite: str, files: Files, has_hidden_files: bool) -> None:
+        lab, submission, uid = self._lab, self._submission, self._submission.isolation.uid
+        if lab.is_shared and has_hidden_files:
+            # The build may compile the suite.
+            with submission.rebuilt(files) as other:
+                copy_tree(other.built, suite, uid, [])
+        elif lab.is_shared:
+            copy_tree(submission.built, suite, uid, [])
+        if lab.is_shared and any(b"pytest" in file.data for file in files.values()):
+            overlay.disable_pytest_settings({*files, *lab.required()}, suite)
+        overlay.write(suite_autograder.in_one_folder(files, submission.shown_folder), suite, uid)
+        if lab.is_autograder():
+            overlay.make_folder(suite_autograder.RESULTS, suite, uid)
+
+    def _fill_as_gradescope(self, suite: str, files: Files) -> None:
+        lab, submission, uid = self._lab, self._submission, self._submission.isolation.uid
+        if lab.is_shared:
+            copy_tree(submission.built, os.path.join(suite, suite_autograder.SUBMISSION), uid, [])
+        for name in (suite_autograder.SUBMISSION, suite_autograder.RESULTS):
+            overlay.make_folder(name, suite, uid)
+        overlay.write(suite_autograder.in_folders(files, lab.systems(), submission.shown_folder), suite, uid)
 
     def _compiled(self, suite: str, system: str) -> str:
         """The folder with the compiler's results, so that no test compiles again. Each test reports a failure."""

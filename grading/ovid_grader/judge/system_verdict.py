@@ -12,8 +12,9 @@ import re
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ovid_grader.judge import replay, verdict
-from ovid_grader.judge.findings import INTERNAL, INVALID, Blame, Finding, notes
+from ovid_grader.judge import replay, system_scores, verdict
+from ovid_grader.judge.findings import INTERNAL, INVALID, Audience, Blame, Finding, notes
+from ovid_grader.judge.system_scores import Score
 from ovid_grader.judge.tester import Attempt
 from ovid_grader.lab.suite_listing import without_parameters
 from ovid_grader.lab.system_lab import SystemCase, SystemLab
@@ -44,14 +45,15 @@ def judge(case: SystemCase, run: Run, lab: SystemLab) -> Attempt:
     report = run.report
     if run.finished.outcome.limit == "time":
         findings = notes(*map(_shown, filter(None, [report.get("last_position")])))
-        findings += verdict.logs(Outcome(logs=_excerpts(run.folder)))
+        findings = _about_run(findings + verdict.logs(Outcome(logs=_excerpts(run.folder))), case, lab)
         seconds = sum(seed["virtual_seconds"] for seed in report.get("seeds", []))
         return Attempt(False, seconds, findings, undecided=_too_slow(run), may_differ_on_linux=True)
     if "stopped" in report and not verdict.stopped(run.finished.outcome, run.limits):
         return Attempt.stopped(report["stopped"])
     if (failed := _without_results(run, lab)) is not None:
         return failed
-    attempt = _of_report(Attempt(False, 0.0, [], case=replace(case, one_run=_shown_run(report))), case, run)
+    attempt = Attempt(False, 0.0, [], case=replace(case, one_run=_shown_run(report)))
+    attempt = _of_report(attempt, case, run, lab)
     attempt.add_breakpoint(report["shown"] and report["shown"]["run"].get("breakpoint"))
     return attempt
 
@@ -61,21 +63,24 @@ def judge_on_linux(case: SystemCase, run: Run, lab: SystemLab) -> Attempt:
     report, seconds = run.report, run.finished.seconds
     output = notes(_quoted("the last lines of the suite:", report["output"])) if report.get("output") else []
     if run.finished.outcome.limit == "time":
-        return Attempt(False, seconds, output, undecided=_too_slow(run))
+        return Attempt(False, seconds, _about_run(output, case, lab), undecided=_too_slow(run))
     if (failed := _without_results(run, lab)) is not None:
         return failed
     if not report["is_plain_suite"]:
         return Attempt.unavailable("this test has faults or further commands, which need virtual time")
-    failed_tests = [test for test in _own(case, report) if test["outcome"] == "failed"]
-    texts = [_failure(test) for test in failed_tests[:1]]
+    failed_tests = _failed(case, report)
+    texts = [_failure(case, test) for test in failed_tests[:1]]
     texts = texts or list(
         filter(None, [None if case.is_together else report["failure"], _lack(case, report)])
     )
     if case.test is None and all(test["outcome"] != "passed" for test in report["tests"]):
         texts = texts or ["the suite has not reported that a test passed"]
-    findings = [Finding(INVALID, _shown(text), Blame.SUBMISSION) for text in texts]
-    attempt = Attempt(not texts, seconds, findings, came="\n".join(each.text for each in findings))
-    attempt.credit = 0.0 if attempt.correct else _credit(case, report)
+    texts = texts if failed_tests else [_shown(text) for text in texts]
+    findings = [Finding(INVALID, text, Blame.SUBMISSION) for text in texts] or _remarks(case, report)
+    if texts and case.is_together and not failed_tests:
+        findings += _about_run(output, case, lab)
+    attempt = Attempt(not texts, seconds, findings, came="\n".join(texts))
+    attempt.credit, attempt.extra = _score(case, [report], attempt.correct)
     return attempt
 
 
@@ -115,7 +120,7 @@ def _shown_run(report: dict[str, Any]) -> tuple[str, ...]:
     return f"--seed={seed}", *flags
 
 
-def _of_report(attempt: Attempt, case: SystemCase, run: Run) -> Attempt:
+def _of_report(attempt: Attempt, case: SystemCase, run: Run, lab: SystemLab) -> Attempt:
     report, status = run.report, run.finished.outcome.status
     seeds, shown = report["seeds"], report["shown"] or {}
     attempt.seconds = sum(seed["virtual_seconds"] for seed in seeds)
@@ -124,39 +129,49 @@ def _of_report(attempt: Attempt, case: SystemCase, run: Run) -> Attempt:
     attempt.virtual = replay.Replay(attempt.seconds, fingerprint, leak=leak)
     passes = [_has_passed(case, seed) for seed in seeds]
     if (status == VALID or case.is_together) and all(passes) and len(seeds) == case.seeds:
-        return replace(attempt, correct=True)
+        attempt.credit, attempt.extra = _score(case, seeds, is_correct=True)
+        return replace(attempt, correct=True, findings=_remarks(case, seeds[0]))
     has_violation = any(seed.get("has_violation") for seed in seeds)
     # A test that passes in one seed fails by its schedule in another.
     attempt.may_differ_on_linux = not has_violation and not any(passes)
     lack = next(filter(None, (_lack(case, seed) for seed in seeds)), None)
-    failed = [test for seed in seeds for test in _own(case, seed) if test["outcome"] == "failed"]
+    failed = [test for seed in seeds for test in _failed(case, seed)]
     # The findings would not say why.
     is_skipped = lack is not None and all(seed.get("gap") and _own(case, seed) for seed in seeds)
-    texts = filter(None, [lack]) if is_skipped else shown.get("findings") or filter(None, [lack])
+    of_run = [] if is_skipped else [_shown(text) for text in shown.get("findings", [])]
+    of_test = [_shown(lack)] if lack and (case.is_together or not of_run) else []
     is_violated, refusal = status == VIOLATED, None
     if case.is_together and not has_violation:
-        # The findings of the run may be about other tests.
-        texts = [_failure(failed[0])] if failed else [*filter(None, [lack]), *shown.get("findings", [])]
-        refusal = failed[0].get("refusal") if failed else None
+        if failed:
+            # The findings of the run may be about other tests.
+            of_test, of_run, refusal = [_failure(case, failed[0])], [], failed[0].get("refusal")
         is_violated = not refusal and lack is not None and (is_violated or bool(failed))
-    texts = [_shown(text) for text in texts]
     if not is_violated and (why := refusal or _obstacle(case, report, lack)):
         # If all seeds have passed, they lack something that Linux cannot give either.
         attempt.may_differ_on_linux = not has_violation and not (passes and all(passes))
-        return replace(attempt, findings=notes(*texts), undecided=_shown(why))
-    attempt.findings = [Finding(INVALID, text, Blame.SUBMISSION) for text in texts]
-    attempt.credit = 0.0 if has_violation else min((_credit(case, seed) for seed in seeds), default=0.0)
+        findings = notes(*of_test) + _about_run(notes(*of_run), case, lab)
+        return replace(attempt, findings=findings, undecided=_shown(why))
+    attempt.credit, attempt.extra = Score() if has_violation else _score(case, seeds, is_correct=False)
+    others = [Finding(INVALID, text, Blame.SUBMISSION) for text in of_run]
     if shown.get("faults"):
-        attempt.findings += notes(_shown("\n  ".join(["faults:", *shown["faults"]])))
+        others += notes(_shown("\n  ".join(["faults:", *shown["faults"]])))
     # The finding about a failed test quotes the suite's output.
     printed = {
         name: text
         for name, text in _excerpts(run.folder).items()
         if not (failed and name.startswith("test-"))
     }
-    attempt.findings += verdict.logs(Outcome(logs=printed))
+    attempt.findings = [Finding(INVALID, text, Blame.SUBMISSION) for text in of_test]
+    attempt.findings += _about_run(others + verdict.logs(Outcome(logs=printed)), case, lab)
+    came = of_test if lab.shares_run_with_secrets(case) else of_test + of_run
     # As in `ovid test`, a failure counts even if it does not repeat.
-    return replace(attempt, came="\n".join(texts), is_unsafe=True)
+    return replace(attempt, came="\n".join(came), is_unsafe=True)
+
+
+def _about_run(findings: list[Finding], case: SystemCase, lab: SystemLab) -> list[Finding]:
+    """Findings that may concern other tests of the same run."""
+    is_secret = lab.shares_run_with_secrets(case)
+    return [replace(each, audience=Audience.OPERATOR) if is_secret else each for each in findings]
 
 
 def _own(case: SystemCase, seed: dict[str, Any]) -> list[dict[str, Any]]:
@@ -186,28 +201,47 @@ def _lack(case: SystemCase, seed: dict[str, Any]) -> str | None:
         return _quoted(f"{case.test} was skipped", own[0]["message"])
     if "passed" not in outcomes or "failed" in outcomes:
         return f"the suite has not reported that {case.test} passed"
-    share = _share(own[0])
-    return None if share in (None, 1) else f"{case.test} has given only {share:.0%} of its points"
+    return system_scores.shortfall(case, own[0])
 
 
-def _share(test: dict[str, Any]) -> float | None:
-    """The part of its points that a test of `gradescope-utils` has given, if it has set a score."""
-    grading = test.get("grading", {})
-    score, weight = grading.get("score"), grading.get("weight")
-    return min(1.0, max(0.0, float(score / weight))) if score is not None and weight else None
+def _failed(case: SystemCase, seed: dict[str, Any]) -> list[dict[str, Any]]:
+    """The results of a test that explain why it has not passed."""
+    return [
+        test
+        for test in _own(case, seed)
+        if test["outcome"] == "failed" or (system_scores.is_mark(test) and case.test and _lack(case, seed))
+    ]
 
 
-def _credit(case: SystemCase, seed: dict[str, Any]) -> float:
-    """As on Gradescope, a score counts even if the test fails afterwards."""
+def _score(case: SystemCase, seeds: list[dict[str, Any]], is_correct: bool) -> Score:
+    """The lowest of all seeds. As on Gradescope, a score counts even if the test fails afterwards."""
+    scores = []
+    for seed in seeds if case.test is not None else []:
+        own = [test for test in _own(case, seed)[:1] if test["outcome"] != "skipped"]
+        score = system_scores.of_test(case, own[0]) if own else Score()
+        has_passed = is_correct or (seed.get("valid") == "valid" and _lack(case, seed) is None)
+        scores.append(Score(float(has_passed)) if score is None else score)
+    lowest = min(scores, default=Score())
+    # The verdict says as much, and the record of a class then keeps an earlier format.
+    return lowest._replace(credit=0.0) if is_correct and lowest.credit == 1 else lowest
+
+
+def _remarks(case: SystemCase, seed: dict[str, Any]) -> list[Finding]:
+    """What an autograder says about a test that has passed."""
     own = _own(case, seed) if case.test is not None else []
-    if not own or own[0]["outcome"] == "skipped":
-        return 0.0
-    share = _share(own[0])
-    return float(seed.get("valid") == "valid" and _lack(case, seed) is None) if share is None else share
+    return notes(*(_message(test) for test in own if system_scores.is_mark(test) and test["message"]))
 
 
-def _failure(test: dict[str, Any]) -> str:
-    return _quoted(f"The test {test['name']} has failed.", test["message"])
+def _failure(case: SystemCase, test: dict[str, Any]) -> str:
+    heading = f"The test {test['name']} has failed."
+    if system_scores.is_mark(test):
+        return _message(test) or printable(system_scores.shortfall(case, test) or heading)
+    return _quoted(heading, test["message"])
+
+
+def _message(test: dict[str, Any]) -> str:
+    """An autograder has written it for the student, so it is not shortened."""
+    return "\n".join(map(printable, COLOUR.sub("", test["message"]).expandtabs().splitlines()))
 
 
 def _quoted(heading: str, text: str) -> str:

@@ -116,7 +116,8 @@ class Attempt:
     undecided: str = ""  # why only the teacher can give this run a verdict
     case: Case | None = None  # selects exactly this run, if it was in virtual time
     agent: str | None = None  # the debugger whose agent was loaded
-    credit: float = 0.0  # the part of its points that a test gives although it is not correct
+    credit: float = 0.0  # see `Case.score`
+    extra: float = 0.0  # likewise
     may_differ_on_linux: bool = False  # whether virtual time itself may be why it has not passed
 
     @staticmethod

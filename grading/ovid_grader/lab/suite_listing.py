@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 PARAMETERS = re.compile(r"(?<=\S)\[.*\]$", re.DOTALL)
+# The test for what a script says about all its tests together, such as its own total.
+OVERALL = "(overall)"
 
 
 @dataclass(frozen=True)
@@ -21,6 +23,8 @@ class Test:
     weight: float | None = None
     visibility: str | None = None
     needs_hidden_files: bool = False
+    score: float | None = None  # that a script has given it
+    is_repeat: bool = False  # whether a script has given its name to an earlier test too
 
 
 @dataclass
@@ -49,9 +53,11 @@ class Listing:
             test = Test(
                 name,
                 is_listed,
-                "" if is_listed else each["outcome"],
+                "" if is_listed else "passed" if name == OVERALL else each["outcome"],
                 grading.get("weight"),
                 grading.get("visibility"),
+                score=grading.get("score") if grading.get("is_mark") else None,
+                is_repeat=bool(grading.get("repeats")),
             )
             if name not in tests or _rank(test) > _rank(tests[name]):
                 tests[name] = test
@@ -61,7 +67,38 @@ class Listing:
     def from_text(text: str) -> Listing | None:
         """Reads the file of `option`."""
         values = json.loads(text)
-        return Listing(**{**values, "tests": [Test(**each) for each in values["tests"]]}) if values else None
+        return Listing.from_json(values) if values else None
+
+    @staticmethod
+    def from_json(values: dict[str, Any]) -> Listing:
+        """The inverse of `asdict`."""
+        return Listing(**{**values, "tests": [Test(**each) for each in values["tests"]]})
+
+    def has_marks(self) -> bool:
+        """Whether a script has given the scores."""
+        return any(test.score is not None for test in self.tests)
+
+    def with_maxima(self, is_of_solution: bool) -> Listing:
+        """A script need not name a maximum, which is then what the solution earns.
+
+        The weight of the overall result becomes the part that the other tests lack.
+        """
+        tests = [
+            replace(test, weight=max(0.0, test.score))
+            if is_of_solution and test.weight is None and test.score is not None
+            else test
+            for test in self.tests
+        ]
+        weights = [test.weight for test in tests if test.name != OVERALL and test.weight is not None]
+        for place, test in enumerate(tests):
+            if test.name == OVERALL and weights:
+                # Extra credit is no part of the maximum.
+                earned = sum(it.score or 0.0 for it in tests if it.name != OVERALL)
+                declared = self.tests[place].weight
+                rest = (test.weight or 0.0) - earned if declared is None else declared - sum(weights)
+                is_known = is_of_solution or declared is not None
+                tests[place] = replace(test, weight=max(0.0, round(rest, 6)) * is_known)
+        return replace(self, tests=tests)
 
     def names(self, outcome: str | None = None) -> set[str]:
         """Those of all tests, or of the ones with this outcome."""
@@ -69,9 +106,10 @@ class Listing:
 
     def with_hidden(self, every: Listing) -> Listing:
         """Adds the tests that only a run with the lab's hidden files has."""
-        public = self.names()
+        public = self.names() - {OVERALL}
         hidden = [replace(test, needs_hidden_files=True) for test in every.tests if test.name not in public]
-        return Listing(self.tests + hidden, every.is_complete and (self.is_complete or not self.tests))
+        tests = [test for test in self.tests if test.name in public]
+        return Listing(tests + hidden, every.is_complete and (self.is_complete or not self.tests))
 
 
 def option(listing: Listing | None, folder: str) -> list[str]:

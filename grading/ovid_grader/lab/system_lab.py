@@ -19,11 +19,19 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from ovid_grader.lab import evidence, lab_files, lab_images, suite_names, system_outline, tables
+from ovid_grader.lab import (
+    evidence,
+    lab_files,
+    lab_images,
+    suite_autograder,
+    suite_names,
+    system_outline,
+    tables,
+)
 from ovid_grader.lab.cases import VISIBILITIES, Case, UsageError, apply_points, check_encoding, points_file
 from ovid_grader.lab.graded_lab import GradedLab, Traits
 from ovid_grader.lab.lab_files import HIDDEN, Files
-from ovid_grader.lab.suite_listing import Listing
+from ovid_grader.lab.suite_listing import OVERALL, Listing
 from ovid_grader.lab.system_outline import Outline
 from ovid_master.script import lab_file, labs
 from ovid_master.system.text import plain, printable
@@ -47,7 +55,7 @@ KEYS = {
     "together",
     "weights",
 }
-KEYS_OF_TEST = {"system", "test", "seeds", "crash points", "together"}
+KEYS_OF_TEST = {"system", "test", "seeds", "crash points", "together", "max"}
 # A test's name becomes that of a folder.
 NAME_BYTES_MAX = 200
 # The keys of [test] with other commands than a suite.
@@ -78,6 +86,9 @@ class SystemCase(Case):
     crash_points: int = 0
     has_hidden_files: bool = False  # even if --show-hidden makes it visible
     is_together: bool = False  # whether one run of the whole suite decides all such tests
+    is_mark: bool = False  # whether a script gives it a score
+    maximum: float | None = None  # then, the script's score that earns all its points, if that is known
+    is_only_in_hidden_files: bool = False
     one_run: tuple[str, ...] = ()  # the flags that select one of its seeds and crash points, for debugging
 
     @property
@@ -101,6 +112,7 @@ class SystemCase(Case):
             "seeds": self.seeds,
             "crash points": self.crash_points,
             **({"together": True} if self.is_together else {}),
+            **({"max": self.maximum} if self.is_mark else {}),
         }
 
 
@@ -153,6 +165,8 @@ class SystemLab(GradedLab):
 
     def supplied(self) -> Files:
         """The public files that the servers get."""
+        if self.has_gradescope_folders():
+            return {name: file for name, file in self.files.items() if name == "build"}
         return self.for_servers(self.files)
 
     def for_servers(self, files: Files) -> Files:
@@ -166,6 +180,8 @@ class SystemLab(GradedLab):
 
     def dropped(self) -> tuple[str, ...]:
         """A runner would load these into the lab's suite."""
+        if self.has_gradescope_folders():
+            return ()
         tests = filter(suite_names.is_test_file, self.files | self.hidden_files)
         python = PYTHON_TESTS if any(name.endswith(".py") for name in tests) else ()
         names = [os.path.basename(name) for name in self.files | self.hidden_files]
@@ -197,6 +213,32 @@ class SystemLab(GradedLab):
         """Whether the suite may give its tests weights and a visibility."""
         return any(b"gradescope_utils" in file.data for file in (self.files | self.hidden_files).values())
 
+    def is_autograder(self) -> bool:
+        """Whether the suite is a whole autograder for Gradescope."""
+        return suite_autograder.is_named_in(self.outline(FILE, self.files).test.get("suite", ""))
+
+    def has_gradescope_folders(self) -> bool:
+        """Whether the suite finds its files and those of the upload in folders of their own."""
+        return self.is_autograder() and suite_autograder.needs_folders(self.files | self.hidden_files)
+
+    def tools(self) -> Files:
+        """The programs that the suite gets in place of the machine's."""
+        return suite_autograder.tools(self.files | self.hidden_files) if self.is_autograder() else {}
+
+    def may_give_weights(self) -> bool:
+        """Whether a run may show the points of the tests."""
+        test = self.outline(FILE, self.files).test
+        has_marks = "<score>" in test.get("verdicts", "") or test.get("results", "").endswith(".json")
+        return has_marks or self.is_autograder() or self.has_decorators()
+
+    def shares_run_with_secrets(self, case: SystemCase) -> bool:
+        """Whether the output of a test's run is for the teacher alone, as that of an autograder is."""
+        return case.is_together and (self.has_hidden_public_tests() or self.is_autograder())
+
+    def has_hidden_public_tests(self) -> bool:
+        """Whether a run without the hidden files has hidden tests."""
+        return any(case.is_hidden and not case.is_only_in_hidden_files for case in self.listed)
+
     def systems(self) -> set[str]:
         """The system files of all tests."""
         return {FILE, *(case.system for case in self.listed)}
@@ -222,7 +264,7 @@ class SystemLab(GradedLab):
             **({"images": self.images.contexts} if self.images.contexts else {}),
             **({"bases": self.images.bases} if "bases" in self.settings else {}),
             # The tables below have them. Only the grader in an autograder would look for them again.
-            **({"weights": False} if has_hidden_tests and self.has_decorators() else {}),
+            **({"weights": False} if has_hidden_tests and self.may_give_weights() else {}),
             "tests": {case.name: case.entry() for case in cases},
             **json.loads(points_file([*cases]) or "{}"),
         }
@@ -257,15 +299,22 @@ def _read(home: Path, lister: Lister) -> SystemLab:
     lab.settings, lab.sources = settings, _paths(settings, "sources")
     patterns = _paths(settings, "files") if "files" in settings else _default_files(home, lab.required())
     lab.files = lab_files.read(home, [FILE, *["build"] * (home / "build").is_file(), *patterns])
-    if both := [name for name in lab.required() if name in lab.files]:
-        raise ValueError(f'{both[0]} is the student\'s work, but the lab would replace it; narrow "files"')
     lab.hidden_files = lab_files.read(home / HIDDEN, ["*"]) if any(home.glob(f"{HIDDEN}/*")) else {}
+    both = [name for name in lab.required() if name in lab.files]
+    if both and not lab.has_gradescope_folders():
+        raise ValueError(f'{both[0]} is the student\'s work, but the lab would replace it; narrow "files"')
+    if suite_autograder.reads_metadata(lab.files | lab.hidden_files):
+        lab.notes.append(suite_autograder.NOTE_ON_METADATA)
+    lab.notes += [suite_autograder.NOTE_ON_USERS] * bool(lab.tools())
     lab.is_shared = _flag(settings, "shared", not lab.outline(FILE, lab.files).has_servers())
     has_suite = any(lab.outline(name, files).has_suite() for name, files in lab.system_versions())
-    wants_weights = _flag(settings, "weights", True) and lab.has_decorators()
+    wants_weights = _flag(settings, "weights", True) and lab.may_give_weights()
     _set_tests(lab, lister(lab) if has_suite and (settings.get("tests") is None or wants_weights) else None)
     for case in lab.listed:
         case.has_hidden_files = case.is_hidden and bool(lab.hidden_files)
+        if case.is_mark:
+            # A class stores a part of this number, so its records must notice a change.
+            case.expected = f"{case.points if case.maximum is None else case.maximum} points"
         if case.system not in lab.files and not (case.is_hidden and case.system in lab.hidden_files):
             raise ValueError(f"{case.name}: {case.system} is not among the lab's files")
     _check_hidden_versions(lab)
@@ -309,6 +358,8 @@ def _set_tests(lab: SystemLab, listing: Listing | None) -> None:
     # If all are skipped, the run has lacked something that the tests get.
     skipped = listing.names("skipped") if listing.names("skipped") != listing.names() else set()
     lab.listing, lab.listed = listing, [case for case in cases if case.test not in skipped]
+    if listing.has_marks() and not any(case.points or case.maximum is not None for case in lab.listed):
+        raise ValueError('the suite names no maximum for its scores; add solution/, or set "points"')
     lab.notes += [f"the tests are those of a run with {listing.origin}", *listing.warnings]
     if skipped:
         lab.notes.append(
@@ -319,6 +370,10 @@ def _set_tests(lab: SystemLab, listing: Listing | None) -> None:
 def _with_points(lab: SystemLab, cases: list[SystemCase]) -> list[SystemCase]:
     points = {key: lab.settings[key] for key in ("points", "visibility") if key in lab.settings}
     apply_points([*cases], lab.home(), (os.path.join(lab.home(), lab_file.FILE), points) if points else None)
+    for case in cases:
+        # A pattern such as `*` must not turn it into free points.
+        if case.test == OVERALL and case.maximum == 0:
+            case.points = 0.0
     return cases
 
 
@@ -326,26 +381,35 @@ def _listed_cases(lab: SystemLab, listing: Listing) -> list[SystemCase]:
     """The tests of the suite, and then the cases of the system file."""
     seeds, public = _count(lab.settings, "seeds", 1, 1), lab.outline(FILE, lab.files)
     cases: dict[str, SystemCase] = {}
+    # One run must decide the parts of a total, and the tests that only their order tells apart.
+    is_one_run = listing.has_marks() or any(test.is_repeat for test in listing.tests)
     for test in listing.tests:
         # Servers can fail between two tests, so each test has its own.
         is_together = not test.is_selectable and test.outcome != "skipped" and not public.has_servers()
-        is_together |= _flag(lab.settings, "together", False)
+        is_together |= is_one_run or _flag(lab.settings, "together", False)
         case = _case(_as_name(test.name), {"test": test.name, "together": is_together}, seeds)
-        case.visibility = "hidden" if test.needs_hidden_files else "visible"
+        case.is_only_in_hidden_files = test.needs_hidden_files
         cases[case.name] = case
     if listing.needs_whole:
         cases[WHOLE] = _case(WHOLE, {}, seeds)
     for name in {**public.cases, **lab.outline(FILE, lab.files | lab.hidden_files).cases}:
         cases[name] = _case(name, name, seeds)
-        cases[name].visibility = "visible" if name in public.cases else "hidden"
+        cases[name].is_only_in_hidden_files = name not in public.cases
+    for case in cases.values():
+        case.visibility = "hidden" if case.is_only_in_hidden_files else "visible"
     return [*cases.values()]
 
 
 def _with_weights(lab: SystemLab, cases: list[SystemCase], listing: Listing) -> list[SystemCase]:
-    tests = {test.name: test for test in listing.tests if _flag(lab.settings, "weights", True)}
+    tests = {test.name: test for test in listing.tests}
     for case in cases:
-        if case.system == FILE and (test := tests.get(case.test or "")):
-            case.points = case.points if test.weight is None else max(0.0, test.weight)
+        if case.system != FILE or (test := tests.get(case.test or "")) is None:
+            continue
+        if test.score is not None:
+            case.is_mark, case.maximum, case.is_together = True, test.weight, True
+        if _flag(lab.settings, "weights", True):
+            if test.weight is not None or case.is_mark:
+                case.points = max(0.0, test.weight or 0.0)
             if test.visibility in VISIBILITIES and test.visibility != "visible":
                 case.visibility = test.visibility
     return cases
@@ -369,6 +433,10 @@ def _default_files(home: Path, required: list[str]) -> list[str]:
     names = [path.name for path in paths if path.name not in (*required, *lab_files.PRIVATE)]
     own = [name for name in names if SUITE_FILE.fullmatch(name) or suite_names.is_test_file(name)]
     system = system_outline.read(str(home / FILE), lab_files.File((home / FILE).read_bytes()).text)
+    if suite_autograder.is_named_in(system.test.get("suite", "")):
+        # The folder is the autograder's zip.
+        others = {path.name for path in home.glob("*") if path.is_file() or any(path.glob("*"))}
+        return [*map(glob.escape, sorted(others - {*required, *lab_files.PRIVATE, *lab_files.SKIPPED}))]
     own += system.images
     recipes = system.compose
     if unclear := [name for name in names if name not in own and (name in recipes or is_source(home / name))]:
@@ -403,7 +471,7 @@ def _cases(lab: SystemLab) -> list[SystemCase]:
     for case in cases:
         case.is_together |= _flag(lab.settings, "together", False) and case.test is not None
         if case.system not in lab.files or _is_only_hidden(lab, case.test, *definitions[case.system]):
-            case.visibility = "hidden"
+            case.visibility, case.is_only_in_hidden_files = "hidden", True
     return cases
 
 
@@ -447,6 +515,9 @@ def _case(name: str, entry: object, seeds: int) -> SystemCase:
     # The records of a class know a test by this command, so it always names the test.
     case.script = shlex.join(["ovid", "test", case.system, *case.arguments()])
     case.is_together = _flag(values, "together", False) and case.test is not None
+    case.is_mark, case.maximum = "max" in values, values.get("max")
+    if type(case.maximum) not in (int, float, type(None)):
+        raise ValueError(f'{name}: "max" must be a number')
     return case
 
 

@@ -35,6 +35,7 @@ def redact(result: Result, names: dict[str, str]) -> Result:
         seconds_max=result.seconds_max,
         checks=replace(result.checks, cause="", seed=None, hash=""),
         credit=result.credit,
+        extra=result.extra,
     )
 
 

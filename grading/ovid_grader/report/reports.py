@@ -68,6 +68,12 @@ class Summary:
     conditions: dict[str, str] = field(default_factory=dict)
     skipped_by: str = ""  # the options that let this run skip tests
 
+    def without_blanks(self) -> Summary:
+        """The summary for people."""
+        return replace(
+            self, results=[result for result in self.results if not result.is_blank] or self.results
+        )
+
     @property
     def build_failed(self) -> bool:
         """Whether there was nothing to test."""
@@ -214,14 +220,18 @@ def gradescope(summary: Summary) -> str:
 
 
 def classroom50(summary: Summary) -> str:
-    """Classroom 50's result.json; the run's facts are in the environment, and points are whole numbers."""
+    """Classroom 50's result.json; the run's facts are in the environment, and points are whole numbers.
+
+    It rejects a score that is negative or above its maximum, so extra credit raises the maximum.
+    """
     environment = os.environ
     tag = environment.get("SUBMISSION_TAG", "")
     home = f"{environment.get('GITHUB_SERVER_URL', 'https://github.com')}/{environment.get('GITHUB_REPOSITORY', '')}"
     commit = environment.get("COMMIT_URL") or f"{home}/commit/{environment.get('GITHUB_SHA', '')}"
     release = f"{home}/releases/tag/{urllib.parse.quote(tag, safe='')}"
     points = whole_points([result.case.points for result in summary.results])
-    scores = [round(each * result.share) for each, result in zip(points, summary.results)]
+    factor = sum(points) / summary.points if summary.points else 1
+    scores = [round(result.score * factor) for result in summary.results]
     return _json(
         {
             "schema": "classroom50/result/v1",
@@ -238,13 +248,13 @@ def classroom50(summary: Summary) -> str:
                     "test-name": printable(result.case.name)
                     + f" ({result.checks.caveat()})" * bool(result.checks.gaps),
                     "passed": result.verdict == CORRECT,
-                    "score": score,
-                    "max-score": most,
+                    "score": max(0, score),
+                    "max-score": max(most, score),
                 }
                 for result, score, most in zip(summary.results, scores, points)
             ],
-            "score": sum(scores),
-            "max-score": sum(points),
+            "score": max(0, sum(scores)),
+            "max-score": max(sum(points), sum(scores)),
         }
     )
 
@@ -398,7 +408,7 @@ def csv_table(summary: Summary) -> str:
     """One row a test, for a spreadsheet. The last column exists only if some test has a caveat."""
     has_caveats = any(result.checks.gaps for result in summary.results)
     lines = ["name,score,max_score,seconds,verdict" + ",caveat" * has_caveats]
-    for result in summary.results:
+    for result in summary.without_blanks().results:
         points = f"{number(result.score)},{number(result.case.points)}"
         lines.append(f"{_cell(result.case.name)},{points},{result.seconds:.3f},{result.verdict}")
         lines[-1] += f",{result.checks.caveat()}" * has_caveats
@@ -438,6 +448,7 @@ def json_report(summary: Summary) -> str:
                     "score": number(result.score),
                     "max_score": number(result.case.points),
                     **({"credit": result.credit} if result.credit else {}),
+                    **({"extra": result.extra} if result.extra else {}),
                     "seconds": round(result.seconds, 3),
                     "runs": result.runs,
                     "wrong_runs": result.wrong_runs,
@@ -482,7 +493,7 @@ def _redacted(report: Callable[[Summary], str]) -> Callable[[Summary], str]:
 
 def _for_students(report: Callable[[Summary], str]) -> Callable[[Summary], str]:
     def filtered(summary: Summary) -> str:
-        results = [hidden_tests.without_operator(result) for result in summary.results]
+        results = [hidden_tests.without_operator(result) for result in summary.without_blanks().results]
         return report(replace(summary, results=results, findings=for_students(summary.findings)))
 
     return filtered

@@ -42,6 +42,8 @@ class Terminal:
     def _print_result(self, result: Result) -> None:
         if self.options.fail_fast and result.verdict == NOT_RUN and not result.findings:
             return
+        if result.is_blank:
+            return
         result = hidden_tests.redact(result, self.aliases)
         if self.is_shown_to_students:
             result = hidden_tests.without_operator(result)
@@ -99,6 +101,7 @@ class Terminal:
         self._print_overview(summary.results)
         if summary.message:
             self.progress.say(summary.message)
+        summary = summary.without_blanks()
         parts = [f"{summary.count(CORRECT)} of {len(summary.results)} correct"]
         parts += [f"{summary.count(word)} {word}" for word in (WRONG, NOT_RUN) if summary.count(word)]
         score, points = reports.number(summary.score), reports.number(summary.points)

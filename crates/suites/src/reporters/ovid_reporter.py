@@ -219,7 +219,7 @@ def attach(module: str, watcher: Any) -> None:
     run_suite = suite_class.run
 
     def run_and_report(suite: Any, result: Any, debug: bool = False) -> Any:
-        if debug or VARIABLE not in os.environ:
+        if debug or not is_outermost():
             return run_suite(suite, result, debug)
         run = UnittestRun(suite)
         methods = {name: getattr(result, name) for name in run.listeners() if hasattr(result, name)}
@@ -233,10 +233,16 @@ def attach(module: str, watcher: Any) -> None:
     suite_class.run = run_and_report
 
 
+def is_outermost() -> bool:
+    """Whether a runner that starts now is the suite's own, and not one of a test or of an imported upload."""
+    imports = sys.modules.get("ovid_imports")
+    return VARIABLE in os.environ and not (imports and imports.importing())
+
+
 def announce() -> None:
     """Says that a runner has started, since importing the tests may end the process."""
     runs_tests = not {"-h", "--help", "-V", "--version", "--markers"} & set(sys.argv)
-    if VARIABLE in os.environ and runs_tests and not Run.is_announced:
+    if is_outermost() and runs_tests and not Run.is_announced:
         Run.is_announced = True
         with open(f"{os.environ[VARIABLE]}/events.jsonl", "a", encoding="utf-8") as file:
             file.write('{"event": "launch"}\n')
@@ -247,7 +253,7 @@ def pytest_load_initial_conftests() -> None:
 
 
 def pytest_sessionstart(session: Any) -> None:
-    if VARIABLE in os.environ:
+    if is_outermost():
         session.config.pluginmanager.register(PytestRun())
 
 

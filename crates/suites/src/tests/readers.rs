@@ -6,8 +6,8 @@ use std::path::Path;
 use ovid_agent::time::Time;
 
 use crate::{
-    Difference, DifferenceKind, Mark, Outcome, Reading, ctest, go, is_runner_report, junit, libtest,
-    reporters, tap,
+    Difference, DifferenceKind, Mark, Outcome, Reading, ctest, go, gradescope, is_runner_report, junit,
+    libtest, reporters, tap,
 };
 
 /// Each test with a sign for its outcome, and `!` for a failure outside the tests.
@@ -161,4 +161,61 @@ fn a_pattern_for_verdicts_may_span_lines() {
     let tests = crate::verdicts::read("Testing a\r\nPassed\nTesting b\nlost it\n", Some(&pattern)).tests;
     let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.message.as_str())).collect();
     assert_eq!(found, [("a", ""), ("b", "Testing b\nlost it")]);
+}
+
+/// Each test with its score and its maximum.
+fn marks(reading: &Reading) -> String {
+    let number = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |it| it.to_string());
+    let mark = |it: &crate::TestResult| {
+        format!("{} {}/{}", it.name, number(it.grading.score), number(it.grading.weight))
+    };
+    reading.tests.iter().map(mark).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn marks_keep_repeated_names_apart_and_their_total_is_no_test() {
+    let output = "running 1/2\na: 10/10\na[2]: 1/1\nb ... 2.5 / 5 points\na: -1/10\nTotal 12.5/26\n";
+    let reading = crate::verdicts::read(output, None);
+    assert_eq!(marks(&reading), "a 10/10, a[2] 1/1, b 2.5/5, a[3] -1/10, (overall) 12.5/26");
+    assert_eq!(outline(&reading), "+a +a[2] -b -a[3] ~(overall)");
+    assert_eq!(marks(&crate::verdicts::read("Final grade: 7 out of 9\n", None)), "Final grade 7/9");
+    assert_eq!(marks(&crate::verdicts::read("a: 1/1\nPart 1: 1/1\nTotal: 1/1\n", None)), "");
+    assert_eq!(marks(&crate::verdicts::read("acks: 2/3\na: PASS\n", None)), "a -/-");
+}
+
+#[test]
+fn a_pattern_captures_marks() {
+    for (pattern, output, expected) in [
+        (r"(?<name>\w+) got (?<score>\d+) of (?<max>\d+)", "a got 1 of 2", "a 1/2"),
+        (r"(?<name>\w+) got (?<score>\d+)", "a got 1", "a 1/-"),
+        (r"(?<name>\w+) \[(?<max>\d+)\] (?<passed>ok)?", "a [3] ok\nb [4] no", "a 3/3, b 0/4"),
+        (r"(?<name>\w+): (?:(?<passed>10/10)|\d+/10)", "a: 10/10\na: 8/10", "a 10/10, a[2] 8/10"),
+        (r"(?<name>\w+) \d+/\d+ (?<passed>ok)?", "a 1/2 ok", "a -/-"),
+    ] {
+        let pattern = regex_lite::Regex::new(pattern).unwrap();
+        assert_eq!(marks(&crate::verdicts::read(output, Some(&pattern))), expected);
+    }
+}
+
+#[test]
+fn nearly_every_field_for_gradescope_is_optional() {
+    let json = r#"{"visibility": "hidden", "tests": [{"score": "2.5", "max_score": 2, "visibility": "visible"},
+        {"name": "a", "score": -1}, {"name": "a", "max_score": 4, "status": "passed"},
+        {"number": "1.2", "score": 1, "max_score": 1, "status": "failed"}, {"name": "(overall)"}]}"#;
+    let reading = gradescope::read(json).unwrap();
+    assert_eq!(
+        marks(&reading),
+        "test 1 2.5/2, a -1/-, a[2] 4/4, test 1.2 1/1, (overall)[2] 0/-, (overall) 6.5/-"
+    );
+    assert_eq!(outline(&reading), "+test 1 -a +a[2] -test 1.2 +(overall)[2] ~(overall)");
+    let shown: Vec<_> = reading.tests[..2].iter().map(|it| it.grading.visibility.as_deref()).collect();
+    assert_eq!(shown, [Some("visible"), Some("hidden")]);
+    assert_eq!(
+        marks(&gradescope::read(r#"{"score": 3, "tests": [{"score": 1}]}"#).unwrap()),
+        "test 1 1/-, (overall) 3/-"
+    );
+    for json in ["", "[]", "{}", r#"{"tests": [{"name": "a"}]}"#, r#"{"score": "NaN"}"#, r#"{"score": [1]}"#]
+    {
+        assert!(gradescope::read(json).is_err(), "{json}");
+    }
 }

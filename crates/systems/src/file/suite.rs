@@ -52,10 +52,17 @@ fn pattern(item: Item<'_>) -> Result<Regex, Mistake> {
 
 fn verdicts(item: Item<'_>) -> Result<Regex, Mistake> {
     let regex = pattern(item)?;
-    if !["name", "passed"].iter().all(|group| regex.capture_names().any(|it| it == Some(group))) {
+    let groups: Vec<_> = regex.capture_names().flatten().collect();
+    if !groups.contains(&"name") || !groups.contains(&"passed") && !groups.contains(&"score") {
         return Err(item.mistake(
-            "`verdicts` needs the groups `name` and `passed`, as in '^(?<name>.+): (?:(?<passed>ok)|wrong)$'",
+            "`verdicts` needs the groups `name` and `passed`, as in '^(?<name>.+): (?:(?<passed>ok)|wrong)$', \
+             or `name`, `score` and perhaps `max`, as in '^(?<name>.+): (?<score>\\d+)/(?<max>\\d+)$'",
         ));
+    }
+    // A misspelt maximum would pass every test.
+    let unknown = groups.iter().find(|group| !["name", "passed", "score", "max"].contains(group));
+    if let Some(group) = unknown.filter(|_| groups.contains(&"score")) {
+        return Err(item.mistake(format!("`verdicts` has the unknown group `{group}`; the maximum is `max`")));
     }
     Ok(regex)
 }

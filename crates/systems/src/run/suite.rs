@@ -142,7 +142,7 @@ impl Tester<'_> {
             for (name, bytes, mode) in installation.files()? {
                 files.write(&folder.join(name), &bytes, mode)?;
             }
-            if let Some(results) = &installation.results {
+            for results in &installation.results {
                 for path in written_reports(files, &machine.folder(), results)? {
                     files.remove(&path)?;
                 }
@@ -174,7 +174,7 @@ impl Outputs for HostOutputs<'_, '_> {
         Ok(self.cluster.masked(&text))
     }
 
-    fn xml_reports(&self, results: &Path) -> io::Result<Vec<String>> {
+    fn reports(&self, results: &Path) -> io::Result<Vec<String>> {
         let results = results.to_owned();
         let texts: Vec<String> = self.cluster.on_disk(self.host, (), move |machine, files| {
             let paths = written_reports(files, &machine.folder(), &results)?;

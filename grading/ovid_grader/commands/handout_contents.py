@@ -9,12 +9,14 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatch
 from pathlib import Path
 
-from ovid_grader.commands import editor_settings, starters
+from ovid_grader.commands import editor_settings, handout_secrets, starters
 from ovid_grader.commands.lab_choice import is_included, public_name, require_solution
 from ovid_grader.lab import lab_model, maelstrom_lab
 from ovid_grader.lab.cases import ENDINGS, Case, UsageError, find_cases, points_file
 from ovid_grader.lab.graded_lab import GradedLab
+from ovid_grader.lab.lab_files import Files
 from ovid_grader.lab.lab_folder import ScriptLab
+from ovid_grader.lab.suite_listing import OVERALL
 from ovid_grader.lab.system_lab import SystemCase, SystemLab
 from ovid_master import CHECKOUT
 from ovid_master.script import handout_file, lab_file
@@ -103,13 +105,20 @@ def handout(lab: GradedLab, language: str | None, has_starter: bool = True) -> C
         contents.copy(f"{handout_file.LAB_FOLDER}/{maelstrom_lab.FILE}", Path(lab.home(), maelstrom_lab.FILE))
     if contents.language:
         _add_starter(contents, lab, contents.language, "")
-    _add_lab_files(contents, lab, is_own)
+    public = (
+        handout_secrets.of_lab(lab) if isinstance(lab, SystemLab) else handout_secrets.PublicFiles(lab.files)
+    )
+    for name in lab.files.keys() - public.files.keys():
+        contents.files.pop(name, None)
+    contents.notes += public.notes
+    _add_lab_files(contents, public.files, is_own)
     _add_editor_settings(contents, lab, cases)
     _add_assignment(contents, lab)
+    handout_secrets.check_copies(public, contents.files)
     for case in cases:
         if case.is_hidden and case.path:
             _warn_of_mentions(contents, case.name)
-        elif case.is_hidden and isinstance(case, SystemCase):
+        elif case.is_hidden and isinstance(case, SystemCase) and case.test != OVERALL:
             _warn_of_mentions(contents, re.split("[.:]", case.test)[-1] if case.test else case.name)
     return contents
 
@@ -127,15 +136,15 @@ def _add_editor_settings(contents: Contents, lab: GradedLab, cases: list[Case]) 
         contents.optional.update(settings)
 
 
-def _add_lab_files(contents: Contents, lab: GradedLab, is_own: bool) -> None:
+def _add_lab_files(contents: Contents, files: Files, is_own: bool) -> None:
     """Students work with the copies beside their code. As in a grade, those replace the starter's files."""
     for prefix in ["", *[f"{handout_file.LAB_FOLDER}/"] * is_own]:
-        for name, file in lab.files.items():
+        for name, file in files.items():
             contents.files[prefix + name] = file.data
             if file.is_executable:
                 contents.executables.add(prefix + name)
-    if is_own and lab.files:
-        contents.notes.append(f"Included the lab's files: {', '.join(sorted(lab.files))}.")
+    if is_own and files:
+        contents.notes.append(f"Included the lab's files: {', '.join(sorted(files))}.")
 
 
 def _add_tests(contents: Contents, lab: ScriptLab, cases: list[Case], is_own: bool) -> None:
@@ -284,7 +293,9 @@ def _add_assignment(contents: Contents, lab: GradedLab) -> None:
                 continue
             path = home / name
             is_inside = not name.startswith(("..", os.sep)) and path.resolve().is_relative_to(home)
-            if is_inside and path.is_file() and name != README and not _is_secret(path, lab):
+            # One of the lab's files is missing here only if it belongs to hidden tests.
+            is_secret = name in (README, *lab.files) or _is_secret(path, lab)
+            if is_inside and path.is_file() and not is_secret:
                 contents.copy(name, path)
                 contents.notes.append(f"Included {name}, because {page} links to it.")
                 pages += [name] if name.endswith(".md") else []

@@ -51,10 +51,11 @@ def _of_suite(commands: str, files: Files) -> dict[str, str]:
         raise ValueError(
             f'several packages have tests ({", ".join(packages)}); add solution/, narrow "files", or list "tests"'
         )
-    return dict(test for name in sources for test in _of_go(files[name].text))
+    return dict(test for name in sources for test in of_go(files[name].text))
 
 
-def _of_go(source: str) -> Iterator[tuple[str, str]]:
+def of_go(source: str) -> Iterator[tuple[str, str]]:
+    """The name and the source of each test in a file."""
     code = GO_TEXT.sub(lambda text: " " * len(text[0]), source)
     for test in GO_TEST.finditer(code):
         depth, end = 0, len(code)

@@ -32,7 +32,9 @@ files! {
     test_class_extensions
     test_class_files
     test_class_imports
+    test_class_ledger
     test_class_rosters
+    test_class_settings
     test_dry_run
     test_gradebook
     test_grading_builds

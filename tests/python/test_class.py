@@ -325,7 +325,7 @@ class Lateness(WithClass):
         self.assertEqual(self.graded(self.run_class(*late)), ["ann", "bea; cem"])
         self.assertEqual(self.scores(), {"ann": "1", "bea": "0.8", "cem": "0.8"})
         self.assertEqual(self.graded(self.run_class(*late, "--extension", "cem=2027-03-02")), [])
-        self.assertEqual(self.scores(), {"ann": "1", "bea": "0.8", "cem": "1"})
+        self.assertEqual(self.scores(), {"ann": "1", "bea": "1", "cem": "1"})
 
     def test_a_deadline_needs_an_export_with_times(self):
         self.submit("alice", "bob")
@@ -340,7 +340,8 @@ class Usage(WithClass):
         for words, error in (
             (self.words()[2:], "needs --lab"),
             (self.words()[:-2], "needs --out"),
-            (["--out", self.out], "only to a whole class"),
+            (["--out", self.out], "has no class yet"),
+            (["--student", "anna"], "only to a whole class"),
             (self.words("--report", "json=-"), "--report cannot be used"),
             (self.words("--late-penalty", "5"), "needs --deadline"),
             (self.words("--deadline", "tomorrow"), "expected a time"),

@@ -1,28 +1,22 @@
 """`--class` returns the teacher's own files, filled in. The verdicts are made up, so no sandbox starts."""
 
-import contextlib
 import errno
 import io
 import os
 import shutil
-import signal
 import tarfile
 import time
 import unittest
 import zipfile
-from pathlib import Path
 from types import MappingProxyType
 from unittest import mock
 
 import packages  # noqa: F401
 from class_support import tar_of, under, workbook, write_files, zip_of
-from grading_support import WithFolder, write_tests
+from term_support import WithCommands
 
-from ovid_grader.commands import class_run, lab_choice, options
-from ovid_grader.course.class_records import Outcome, hash_test
 from ovid_grader.intake import roster_file, unpacking
 from ovid_grader.lab.cases import UsageError
-from ovid_grader.report.progress import Progress
 
 RIGHT, HALF = {"process": b"#!/bin/sh\n# alive get\n"}, {"process": b"#!/bin/sh\n# alive\n"}
 CANVAS = {"exampleada_11_901_lab.zip": zip_of(RIGHT), "samplebob_LATE_12_902_process": HALF["process"]}
@@ -59,42 +53,22 @@ LATE = ("--deadline", "2027-03-01T17:00", "--late-penalty", "10")
 THURSDAY = "Thursday, 4 March 2027, 7:00 PM"
 
 
-def made_up_verdicts(_graders, folder, cases, _jobs, record):
-    """A submission passes the tests that its `process` names."""
-    text = Path(folder, "process").read_text()
-    for case in cases:
-        record.outcomes[case.name] = Outcome(hash_test(case), "correct" if case.name in text else "wrong")
-    return record
-
-
-class WithTeacher(WithFolder):
+class WithTeacher(WithCommands):
     def setUp(self):
         super().setUp()
         self.out = self.folder / "results"
-        write_tests(self.tests, ["alive", "get"])
 
     def run_class(self, files, roster=None, *more, status=0):
-        """Returns all that the run printed."""
+        """Returns all that the run printed. Each run has only its own settings."""
+        (self.out / "settings.txt").unlink(missing_ok=True)
         write_files(self.folder, {"export.zip": zip_of(files)})
         words = ["--lab", "chatroom", "--tests", self.tests, "--class", self.folder / "export.zip"]
         if roster is not None:
             write_files(self.folder, {"roster": roster if isinstance(roster, bytes) else roster.encode()})
             words += ["--roster", self.folder / "roster"]
-        parser, output = options.make_parser(), io.StringIO()
-        parsed = options.parse(parser, [*map(str, [*words, "--out", self.out, *more])])
-        choice = lab_choice.choose(parsed)
-        cases = [case for case in choice.cases if case.name in ("alive", "get")]
-        with (
-            mock.patch.object(signal, "signal"),
-            mock.patch.object(class_run, "_hash_setup", return_value=""),
-            mock.patch.object(class_run.ClassRun, "_check_isolation", return_value=1),
-            mock.patch.object(class_run.Graders, "grade", made_up_verdicts),
-            contextlib.redirect_stdout(output),
-            contextlib.redirect_stderr(output),
-        ):
-            found = class_run.ClassRun(parser, parsed, choice.lab, cases, Progress()).main([])
-        self.assertEqual(found, status, output.getvalue())
-        return output.getvalue()
+        found, output = self.command(*words, "--out", self.out, "--accept-changes", *more)
+        self.assertEqual(found, status, output)
+        return output
 
     def gradebook(self):
         return (self.out / "gradebook.csv").read_bytes().decode()

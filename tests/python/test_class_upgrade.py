@@ -67,7 +67,7 @@ class Upgrade(WithOldResults):
     def test_the_stored_verdicts_give_the_stored_gradebook(self):
         for version in ("0.2.0", "0.3.0"):
             self.restore(version)
-            for words in (["--merge", self.out], ["--keep-verdicts"]):
+            for words in ([], ["--merge", self.out], ["--keep-verdicts"]):
                 (self.out / "gradebook.csv").unlink()
                 self.assertIn(
                     "2 of 2 students keep their verdicts from ovid 0.3.0 or", self.run_class(*words)
@@ -91,15 +91,18 @@ class Upgrade(WithOldResults):
             self.assertRegex(
                 text, "(?s)from 0 to 1.*alive-single: wrong → correct.*ovid was 0.3.0 or earlier"
             )
-        self.assertIn("1 of 2 submissions are graded again", self.run_class("--one-pace"))
+        self.assertIn("1 of 2 submissions are graded again", self.run_class("--one-pace", "--regrade"))
         self.assertEqual(self.scores(), [("ada", "1,4"), ("ben", "1,4")])
-        self.assertIn("Graded again because ovid was 0.3.0", (self.out / "index.html").read_text())
+        self.assertIn("the tests are worth 4 points instead of 3", (self.out / "ledger.jsonl").read_text())
         for key in ANSWERS:
             self.assertEqual(os.listdir(self.out / "records/earlier" / key), ["1.json"])
             self.assert_unchanged(f"records/{key}.json", self.out / "records/earlier" / key / "1.json")
 
     def test_a_regrade_of_one_test_keeps_the_verdicts_of_the_others(self):
         self.restore("0.3.0")
+        said = self.run_class("--student", "ben", tests=ALIVE, status=2)
+        self.assertIn("the score of ada would be out of 1 instead of 4", said)
+        self.run_class()
         self.run_class("--student", "ben", tests=ALIVE)
         self.run_class("--merge", self.out)
         self.assertEqual(self.scores(), [("ada", "1,4"), ("ben", "1,4")])
@@ -110,6 +113,8 @@ class CountingRecords(WithOldResults):
     def setUp(self):
         super().setUp()
         self.restore("0.3.0")
+        # These tests change the records, which then no longer give it.
+        (self.out / "gradebook.csv").unlink()
         self.shard = self.folder / "shard"
 
     def record(self, key):
@@ -131,13 +136,14 @@ class CountingRecords(WithOldResults):
         self.run_class("--shard", "2/2", out=self.shard, tests=ALIVE)
         path = self.shard / "records/ben.json"
         record = json.loads(path.read_text())
-        checks = record["outcomes"][ALIVE[1]]["checks"]
-        for lacking, setup_hash, reason in (
-            ([], "other", "another setup"),
-            (["virtual_time"], record["setup_hash"], "fell back to real time"),
+        checks, setup = (record["outcomes"][ALIVE[1]][name] for name in ("checks", "setup"))
+        for lacking, lab, reason in (
+            ([], "other", "description and model was other"),
+            (["virtual_time"], setup["lab"], "fell back to real time"),
         ):
+            setup.update(lab=lab)
             checks.update(planned=["script", *lacking], finished=["script"], unavailable=lacking)
-            path.write_text(json.dumps({**record, "setup_hash": setup_hash, "graded_at": 2e10}))
+            path.write_text(json.dumps({**record, "graded_at": 2e10}))
             self.assertIn(reason, self.run_class("--merge", self.shard, status=2, tests=ALIVE))
             self.assert_unchanged("records/ben.json")
         self.run_class("--merge", self.shard, "--accept-weaker", tests=ALIVE)
@@ -149,6 +155,7 @@ class CountingRecords(WithOldResults):
         del outcomes["chatroom/real-time-restart"]
         self.add(self.out, "ben", outcomes=outcomes)
         (self.out / "records/ada.json").unlink()
+        self.run_class("--merge", self.out, status=1)
         self.run_class("--student", "ben", status=1, tests=ALIVE)
         self.run_class("--merge", self.out, status=1)
         self.assertIn(("ben", "1,3"), self.scores())
@@ -177,14 +184,15 @@ class CountingRecords(WithOldResults):
         self.assert_stored_scores()
 
     def test_what_keep_verdicts_adds_with_other_options_does_not_pass_for_the_original_setup(self):
-        self.run_class("--student", "ben", tests=ALIVE)
+        self.run_class("--regrade", tests=ALIVE)
         record = self.record("ben")
         record["outcomes"][ALIVE[1]]["test_hash"] = "as before the teacher's edit"
         (self.out / "records/ben.json").write_text(json.dumps(record))
         self.assertIn("1/1  ben", self.run_class("--keep-verdicts", "--search", 0, tests=ALIVE))
-        said = self.run_class("--merge", self.out, out=self.shard, status=2, tests=ALIVE)
-        self.assertRegex(said, "ben in .*other options")
-        self.assertIn("1/1  ben", self.run_class("--shard", "2/2", tests=ALIVE))
+        usual = ["--unset", "search", "--unset", "keep-verdicts"]
+        said = self.run_class("--merge", self.out, *usual, out=self.shard, status=2, tests=ALIVE)
+        self.assertRegex(said, "ben in .*options was --search 0")
+        self.assertIn("1/1  ben", self.run_class("--shard", "2/2", *usual, tests=ALIVE))
 
 
 if __name__ == "__main__":

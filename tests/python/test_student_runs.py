@@ -79,6 +79,20 @@ class Handout(InSandbox):
         )
         self.assertRegex(self.grade("--failed", status=0), "(?s)so all of them run.*3 of 3 correct")
 
+    def test_failed_repeats_a_test_with_the_options_of_its_run(self):
+        write_submission(self.mine, f"head -c 2000000 /dev/zero >&2; {SERVE}")
+        self.grade("-k", "short", "--output-limit-mib=1", "--limit=30")
+        self.grade("-k", "short", status=0)
+        self.assertIn("--failed: with --limit 30 --output-limit-mib 1, as in", self.grade("--failed"))
+        self.assertEqual(self.ran, ["2-log/short"])
+        self.grade("-k", "alive", "--output-limit-mib=1", "--env=HOME")
+        self.assertIn("add --env HOME", self.grade("--failed", status=2))
+        said = self.grade("--failed", "--env=HOME", "--output-limit-mib=9")
+        self.assertRegex(said, "2-log/short failed with other options")
+        self.assertEqual(self.ran, ["1-basics/alive"])
+        self.grade("--failed", "--output-limit-mib=9", status=0)
+        self.assertEqual(self.ran, ["2-log/short"])
+
     def test_a_partial_run_reaches_no_gradebook(self):
         for option in ("--failed", "--fail-fast"):
             self.assertIn("no complete grade", self.grade(option, "--report=autolab=-", status=2))

@@ -256,16 +256,23 @@ class Class(WithMoodLab):
     def test_the_page_has_the_script_that_failed_and_a_file_that_replays_it(self):
         submission = shutil.copytree(self.submit("ada", TIRES), self.folder / "elsewhere")
         self.submit("ben")
-        self.run_class("--seed", 7654321)
+        self.run_class("--seed", 7654321, "--env", "COURSE")
         page = html.unescape((self.out / "feedback" / "ada.html").read_text())
         self.assertRegex(page, r"(?s)script line 503: server 0 said: mood sad.*\n503  0 ask")
         file = self.folder / re.search(r"ovid grade --replay (\S+?)<", page)[1]
         file.write_bytes(base64.b64decode(re.search(r'base64,(.*?)"', page)[1]))
         said = self.grade(submission, "--replay", file, status=1)
         self.assertRegex(said, r"(?s)script line 503: server 0 said: mood sad.*\nthis is the recorded run")
+        self.assertIn("the recorded run also had --env", said)
         self.assertIn("is not the recorded run", self.grade(self.export / "ben", "--replay", file, status=0))
         values = json.loads(file.read_text())
-        for change in ({"options": {"show": ["/"]}}, {"test": "../up"}, {"seed": "1"}, {"lab": "raft"}):
+        for change in (
+            {"options": {"show": ["/"]}},
+            {"test": "../up"},
+            {"seed": "1"},
+            {"lab": "raft"},
+            {"needs": ["x"]},
+        ):
             file.write_text(json.dumps({**values, **change}))
             self.assertIn("--replay", self.grade(submission, "--replay", file, status=2))
 

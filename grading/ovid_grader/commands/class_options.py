@@ -1,4 +1,4 @@
-"""The options of `--class`, which grades a whole export of submissions."""
+"""The options of a class, which is a whole export of submissions."""
 
 from __future__ import annotations
 
@@ -31,8 +31,16 @@ NAMES = {
     "merge",
     "keep_verdicts",
     "accept_weaker",
+    "time_zone",
+    "adjust",
+    "reason",
+    "regrade",
+    "unset",
+    "accept_changes",
+    "accept_no_isolation",
 }
 NEEDS = {
+    "time_zone": "deadline",
     "extension": "deadline",
     "extension_file": "deadline",
     "late_penalty": "deadline",
@@ -57,6 +65,13 @@ SINGLE = {
     "list": "it grades nothing",
     "check": "it grades the lab's own submissions",
     "autograder_zip": "it grades nothing",
+}
+# These say what one command does. All other options are settings, which the results folder keeps.
+PER_COMMAND = {
+    *SINGLE,
+    *("out", "student", "regrade", "unsearched", "reason", "unset", "dry_run", "unpack", "accept_changes"),
+    *("shard", "merge", "accept_weaker", "jobs", "run_limit", "failures"),
+    *("folder", "help", "doctor", "hash", "listing", "matrix", "mutants", "languages", "autolab_problem"),
 }
 
 
@@ -99,7 +114,7 @@ def add_to(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--out",
         metavar="DIR",
-        help="the folder for the gradebook and the feedback pages; a rerun grades only what has changed",
+        help="the folder for a class's settings, gradebook and pages; later commands need only this and what is new",
     )
     parser.add_argument(
         "--roster",
@@ -133,17 +148,56 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         help="write each upload to a folder in DIR, for a plagiarism checker, and grade nothing",
     )
     group.add_argument(
-        "--dry-run", action="store_true", help="list the students and their uploads, and grade nothing"
+        "--dry-run",
+        action="store_true",
+        help="list the uploads and the scores that would change, and write nothing; only a regrade runs tests",
     )
     group.add_argument(
         "--student",
         action="append",
         default=[],
         metavar="NAME",
-        help="grade only this student, even if nothing has changed; repeatable",
+        help="grade this student again, and change no other score; repeatable",
+    )
+    group.add_argument(
+        "--regrade",
+        action="store_true",
+        help="replace the verdicts that another version of ovid or other options have given",
+    )
+    group.add_argument(
+        "--adjust",
+        action="append",
+        default=[],
+        metavar="NAME=SCORE",
+        help="set a student's score in the gradebook, or change it as in NAME=+5; repeatable",
+    )
+    group.add_argument(
+        "--reason", metavar="TEXT", help="the reason for --adjust, which the student's page shows"
+    )
+    group.add_argument(
+        "--unset",
+        action="append",
+        default=[],
+        metavar="SETTING",
+        help="remove a setting from the class, such as deadline, k or extension=NAME; repeatable",
+    )
+    group.add_argument(
+        "--accept-changes",
+        action="store_true",
+        help="go on although the settings or this version of ovid do not reproduce the published scores",
+    )
+    group.add_argument(
+        "--accept-no-isolation",
+        action="store_true",
+        help="grade a class even on a machine where submissions could read each other and forge results",
     )
     late.add_argument(
         "--deadline", metavar="TIME", help="when submissions were due, such as 2027-03-01T17:00"
+    )
+    late.add_argument(
+        "--time-zone",
+        metavar="ZONE",
+        help="the zone of the class's times, such as America/New_York (default: this machine's, at the first deadline)",
     )
     late.add_argument(
         "--late-penalty",
@@ -156,7 +210,7 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="NAME=TIME",
-        help="a different deadline for one student; repeatable",
+        help="a different deadline for one student and their group; repeatable",
     )
     late.add_argument(
         "--extension-file",
@@ -181,11 +235,11 @@ def add_to(parser: argparse.ArgumentParser) -> None:
     group.add_argument(
         "--keep-verdicts",
         action="store_true",
-        help="grade only what has no verdict, even if the options, the lab or ovid's version have changed",
+        help="keep the stored verdicts even if the options or the lab have changed",
     )
 
 
-def check(parser: argparse.ArgumentParser, options: argparse.Namespace, words: list[str]) -> None:
+def check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     """Raises UsageError for options that do not go together, and sets the defaults of a class."""
     flags = {action.dest: action.option_strings[0] for action in parser._actions if action.option_strings}
     given = [name for name in flags if getattr(options, name, None) not in (None, False, [])]
@@ -195,14 +249,17 @@ def check(parser: argparse.ArgumentParser, options: argparse.Namespace, words: l
             raise UsageError(
                 f"--unsearched {text}: expected pass or fail, or with --class also NAME=pass or NAME=fail"
             )
+    if options.export is None and options.out is not None:
+        raise UsageError(
+            f"--out {options.out} has no class yet; its first command names the export with --class, and the --lab"
+        )
     if options.export is None:
         for name in (name for name in given if name in NAMES):
             raise UsageError(f"{flags[name]} applies only to a whole class; name its export with --class")
         return
     for name in (name for name in given if name in SINGLE):
         raise UsageError(f"{flags[name]} cannot be used with --class, because {SINGLE[name]}")
-    typed = {word.partition("=")[0] for word in words}
-    if "--lab" not in typed:
+    if "lab" not in options.typed:
         raise UsageError("--class needs --lab; `ovid lab list` shows the labs")
     options.dry_run = options.dry_run or options.unpack is not None
     if options.out is None and not options.dry_run:
@@ -210,10 +267,12 @@ def check(parser: argparse.ArgumentParser, options: argparse.Namespace, words: l
     for name, needed in NEEDS.items():
         if getattr(options, name) not in (None, []) and getattr(options, needed) is None:
             raise UsageError(f"{flags[name]} needs {flags[needed]}")
-    modes = [flags[name] for name in ("student", "shard", "merge", "dry_run", "unpack") if name in given]
+    if options.reason is not None and not any(each.name == "adjust" for each in options.settings.typed):
+        raise UsageError("--reason needs --adjust")
+    modes = [flags[name] for name in ("student", "shard", "merge", "unpack") if name in given]
     if len(modes) > 1:
         raise UsageError(f"{modes[0]} and {modes[1]} cannot be used together")
-    if "--jobs" not in typed:
+    if "jobs" not in options.typed:
         options.jobs = container.jobs(container.cpus(), container.memory_max())
     if options.shrink_seconds is None:
         options.shrink_seconds = 0

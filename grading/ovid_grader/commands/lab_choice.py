@@ -123,6 +123,8 @@ def find_lab(
     """The lab that `--lab` names. `is_in_submission` says whether the current folder is a student's."""
     if name in labs.names():
         return lab_folder.find(name)
+    if os.sep in name and os.path.isdir(name):
+        name = os.path.abspath(name)  # Otherwise `./raft` would be looked up among the included labs first.
     may_be_students = is_in_submission and os.sep not in name and not name.startswith(".")
     other = _without_master(name, system_lab.no_listing if may_be_students else lister)
     if may_be_students and (not is_included(other) if other else os.path.isdir(name)):

@@ -16,6 +16,7 @@ import traceback
 from ovid_grader.commands import debug_options, hidden_paths, lab_choice, machine_features
 from ovid_grader.commands import options as command_line
 from ovid_grader.commands.call import Call
+from ovid_grader.commands.failed_runs import FailedRuns
 from ovid_grader.commands.options import PROGRAM
 from ovid_grader.commands.selection import Selection
 from ovid_grader.commands.single_run import SingleRun
@@ -27,6 +28,7 @@ from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.lab.suite_listing import Listing
 from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.report import reports
+from ovid_grader.report.failed_tests import FailedTests
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master.system import console, own_program
 from ovid_master.system.text import printable
@@ -71,7 +73,9 @@ class Grading:
             from ovid_grader.commands import doctor
 
             return ALL_CORRECT if doctor.report(self.progress.say) else SOME_WRONG
-        choice = lab_choice.choose(options, self._list_tests)
+        if options.settings and options.settings.stored:
+            self.progress.note(options.settings.describe())
+        choice, failed = self._choose()
         lab = choice.lab
         if lab.folder is not None:
             own_program.offer()
@@ -101,12 +105,38 @@ class Grading:
                 if not os.path.exists(path):
                     raise UsageError(f"{option} {path}: no such file or folder")
         if options.export is not None:
-            return self._grade_class(lab, Selection(cases))
-        return self._grade_submission(choice, Selection(cases), tests)
+            return self._grade_class(choice, Selection(cases))
+        status = self._grade_submission(choice, Selection(cases, failed), tests)
+        if failed is None or not failed.postponed or status != ALL_CORRECT:
+            return status
+        names = ", ".join(dict.fromkeys(failure.test for failure in failed.postponed))
+        self.progress.note(f"{names} failed with other options; run --failed again to repeat that")
+        return SOME_WRONG
+
+    def _choose(self) -> tuple[lab_choice.Choice, FailedRuns | None]:
+        """The lab with its tests, and the earlier failures if the call keeps the files of its runs."""
+        options = self.options
+        as_typed = argparse.Namespace(**vars(options))
+        choice, runs = lab_choice.choose(options, self._list_tests), command_line.runs_of(options)
+        if runs is None or self.call.replay:
+            return choice, None
+        file = FailedTests(os.path.abspath(runs), choice.name(), options.submission or choice.lab.solution)
+        failed = FailedRuns(self.call, file)
+        if options.failed:
+            failed.take_options(choice.cases)
+        if options.seeds != as_typed.seeds:
+            as_typed.seeds = options.seeds
+            choice = lab_choice.choose(as_typed, self._list_tests)
+        return choice, failed
 
     def _list_tests(self, lab: SystemLab) -> Listing | None:
         from ovid_grader.commands import lab_listing
 
+        if self.options.export is not None:
+            from ovid_grader.commands import class_setup
+
+            if class_setup.keeps_unlisted_tests(self.options, lab):
+                return None
         return lab_listing.find(lab, self.options, self.progress)
 
     def _cases(self, choice: lab_choice.Choice) -> list[Case]:
@@ -118,6 +148,10 @@ class Grading:
             cases = list(ordered.values())
         if replay:
             replay.apply(options)
+            if missing := replay.missing(options):
+                self.progress.note(
+                    f"the recorded run also had {' and '.join(missing)}, which a file cannot set"
+                )
             cases = [replay.case([choice.name(), lab.name()], choice.cases)]
         if not options.list and options.export is None:
             for note in (choice.describe(), *choice.notes):
@@ -154,7 +188,8 @@ class Grading:
             self.progress.note(note)
         return ALL_CORRECT
 
-    def _grade_class(self, lab: GradedLab, selection: Selection) -> int:
+    def _grade_class(self, choice: lab_choice.Choice, selection: Selection) -> int:
+        lab, selected = choice.lab, len(selection.cases)
         if self.options.no_relay:
             separation = command_line.isolation_of(self.options, lab.traits.uses_relay, Sandboxes())
             separation.release()
@@ -162,8 +197,14 @@ class Grading:
                 self.progress.note(finding.text)
         from ovid_grader.commands.class_run import ClassRun
 
-        run = ClassRun(self.parser, self.options, lab, selection.cases, self.progress)
-        return run.main(lab.fault_tests(selection.cases))
+        status = ClassRun(self.parser, self.options, lab, selection.cases, self.progress).main()
+        # This comes last, because the -k may be left from a trial.
+        if self.options.pattern and selected < len(choice.cases):
+            self.progress.note(
+                f"only {selected} of the lab's {len(choice.cases)} tests count in this class, because of -k; "
+                "--unset k makes all count"
+            )
+        return status
 
     def _grade_submission(self, choice: lab_choice.Choice, selection: Selection, tests: str) -> int:
         call, lab = self.call, choice.lab
@@ -174,6 +215,6 @@ class Grading:
             for note in given.notes:
                 self.progress.note(note)
             call.open_run_folder()
-            selection.plan_local_run(call, choice.name(), given.folder)
+            selection.plan_local_run(call, given.folder)
             hidden = hidden_paths.find(call, choice, tests, given.folder)
             return SingleRun(call, choice, selection).grade(given, hidden)

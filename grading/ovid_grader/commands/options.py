@@ -8,9 +8,11 @@ import os
 import shlex
 import sys
 from pathlib import Path
+from typing import Any
 
 from ovid_grader import GRADER
 from ovid_grader.commands import class_options, debug_options
+from ovid_grader.commands.class_settings import Settings
 from ovid_grader.intake import archives, uploads
 from ovid_grader.judge import run_folder, search
 from ovid_grader.judge.failures import SHRINK_SECONDS
@@ -382,20 +384,27 @@ def make_parser() -> argparse.ArgumentParser:
 
 def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespace:
     """The options. An installed grader has no checkout around it: it grades the folder that it is called in."""
-    options = parser.parse_args(words)
+    options, typed = parser.parse_args(words), _typed(parser, words)
+    options.settings = None
+    if options.export is not None or options.out is not None:
+        options.settings = Settings(parser, typed)
+        recorded = _typed(parser, options.settings.words())
+        typed = {**{name: typed[name] for name in typed.keys() & class_options.PER_COMMAND}, **recorded}
+        options = argparse.Namespace(**{**vars(parser.parse_args([])), **typed, "settings": options.settings})
+    options.typed = set(typed)  # on the command line, or in the settings of its class
     if options.folder is not None:
         options.submission = _submission_argument(options)
-    class_options.check(parser, options, words)
-    options.has_search = any(word.partition("=")[0] == "--search" for word in words)
-    _check_virtual_time(options)
+    class_options.check(parser, options)
+    options.has_search = "search" in typed
+    check_virtual_time(options)
     if options.mutants and not options.check:
         raise UsageError("--mutants needs --check")
     _check_partial_run(options)
     if options.languages is not None and not options.autograder_zip:
         raise UsageError("--languages needs --autograder-zip")
     options.is_handout = False  # whether lab_choice.py took the tests from the current folder
-    options.has_lab = any(word.partition("=")[0] == "--lab" for word in words)
-    options.has_jobs = any(word.partition("=")[0] == "--jobs" for word in words)
+    options.has_lab = "lab" in typed
+    options.has_jobs = "jobs" in typed
     if PROGRAM == SCRIPT or options.check or options.export is not None:
         return options
     if options.submission is None and options.autograder_zip is None:
@@ -409,6 +418,12 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
                 f"or name it: {PROGRAM} --submission DIR"
             )
     return options
+
+
+def _typed(parser: argparse.ArgumentParser, words: list[str]) -> dict[str, Any]:
+    """The options that the words give, by their destinations. argparse sets no default where there is a value."""
+    unset = argparse.Namespace(**{action.dest: None for action in parser._actions})
+    return {name: value for name, value in vars(parser.parse_args(words, unset)).items() if value is not None}
 
 
 def needs_virtual_time(options: argparse.Namespace) -> str | None:
@@ -439,7 +454,8 @@ def _check_partial_run(options: argparse.Namespace) -> None:
         raise UsageError("--failed needs the folder of the runs, which --runs none turns off")
 
 
-def _check_virtual_time(options: argparse.Namespace) -> None:
+def check_virtual_time(options: argparse.Namespace) -> None:
+    """Raises UsageError for options that need virtual time, beside one that turns it off."""
     option = needs_virtual_time(options)
     if option and options.real_time:
         raise UsageError(f"{option} needs virtual time, which --real-time turns off")

@@ -6,33 +6,32 @@ import dataclasses
 import os
 
 from ovid_grader.commands.call import Call
+from ovid_grader.commands.failed_runs import FailedRuns
 from ovid_grader.judge.findings import NO_RELAY, Finding
 from ovid_grader.judge.run import NOT_RUN, Result
 from ovid_grader.lab.cases import Case
 from ovid_grader.report import stages
-from ovid_grader.report.failed_tests import FailedTests
-from ovid_grader.report.progress import Progress
 from ovid_master.script import handout_file
 
 
 class Selection:
     """The tests that count, in the order in which they run."""
 
-    def __init__(self, cases: list[Case]) -> None:
+    def __init__(self, cases: list[Case], failed: FailedRuns | None = None) -> None:
         self.cases = cases
         self.left_out: list[Result] = []  # by --no-relay
         self.skipped: set[str] = set()  # by --failed
-        self._failed: FailedTests | None = None
+        self._failed = failed  # None if the call keeps no files of its runs
 
-    def plan_local_run(self, call: Call, lab_name: str, folder: str) -> None:
+    def plan_local_run(self, call: Call, folder: str) -> None:
         """Applies `--failed`, and decides on the brief output. Both rely on the files of the runs."""
         options = call.options
-        if call.runs is None or call.replay:
+        if call.runs is None:
+            self._failed = None
+        if self._failed is None:
             return
-        self._failed = FailedTests(call.runs.parent, lab_name, options.submission or folder)
         if options.failed:
-            failed = {case.name: case for case in self._failed.among(self.cases, options.seed is None)}
-            if failed:
+            if failed := self._failed.cases(self.cases):
                 self.skipped = {case.name for case in self.cases} - failed.keys()
                 self.cases = [failed.get(case.name, case) for case in self.cases]
             else:
@@ -50,13 +49,10 @@ class Selection:
         self.left_out = [Result(case, NOT_RUN, findings=reason, is_left_out=True) for case in unscored]
         self.cases = [case for case in self.cases if case.name not in names]
 
-    def remember_failures(self, results: list[Result], progress: Progress) -> None:
-        """Saves the list of tests for a later `--failed`."""
-        try:
-            if self._failed:
-                self._failed.update(results)
-        except OSError as error:
-            progress.note(f"cannot save the list of tests for --failed: {error.strerror} (--runs)")
+    def remember_failures(self, results: list[Result]) -> None:
+        """Saves the failures for a later `--failed`."""
+        if self._failed:
+            self._failed.remember(results)
 
     def due(self) -> list[Case]:
         """The tests to run. The skipped ones stay in the totals and the reports, as not run."""

@@ -107,7 +107,7 @@ class SingleRun:
         ]
         summary.results += self.selection.left_out
         summary.seconds = time.time() - self.call.started_at
-        self.selection.remember_failures(summary.results, self.progress)
+        self.selection.remember_failures(summary.results)
         self.call.terminal.print_rest(self.selection.due(), summary, self.call.runs)
         last, failed = self.call.files.finish(summary)
         if last:

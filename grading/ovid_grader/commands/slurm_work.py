@@ -26,12 +26,12 @@ def of_class(words: list[str], shards_max: int) -> Work:
     _refuse(words, "--shard", "--merge", "--student", "--dry-run", "--unpack", "--doctor")
     parser = command_line.make_parser()
     parser.prog = "ovid grade"
-    options = parser.parse_args(words)
-    if options.export is None or options.out is None:
+    if parser.parse_args(words).out is None:
         raise UsageError("grade needs --class EXPORT and --out DIR, because the shards are parts of a class")
+    options = command_line.parse(parser, words)
     is_installed = command_line.PROGRAM != command_line.SCRIPT
     command = [*([_ovid(), "grade"] if is_installed else [sys.executable, GRADER]), *words]
-    students = re.search(r", (\d+) students; ", _check([*command, "--dry-run"]))
+    students = re.search(r", (\d+) students; ", _check([*command, "--dry-run", "--shard=1/1"]))
     shards = min(shards_max, int(students[1])) if students else shards_max
     results = Results(os.path.realpath(options.out), options.lab, [])
     results.check_apart_from(options.export, options.roster)

@@ -1,8 +1,10 @@
 """Grades a class: the queue, the stored records, the gradebook and the pages.
 
-`class_export.py` reads the export, and `class_queue.py` runs one grader process for each submission.
-`class_records.py` stores each verdict with hashes of the submission, the test and the setup, and keeps every record
-that is replaced. `class_ledger.py` decides which verdicts count, `class_changes.py` compares two gradings, and
-`class_merge.py` combines folders. `filled_roster.py` puts the scores into the teacher's roster through a `Sheet`
-(`csv_sheet.py` or `xlsx_sheet.py`), which rewrites only the cells that change.
+`class_queue.py` runs one grader process for each submission. `class_records.py` stores each verdict with hashes of the
+submission and the test, and keeps every record that is replaced. `class_verdicts.py` decides which verdicts count,
+and `class_merge.py` combines folders.
+
+`class_grades.py` computes a score from the verdicts and the class's rules. `class_publisher.py` lets `class_audit.py`
+compare it with the ledger (`class_ledger.py`), enters the difference, and only then writes the gradebook and the pages
+(`class_results.py`). `filled_roster.py` turns the teacher's roster into the gradebook.
 """

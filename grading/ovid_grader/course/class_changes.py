@@ -1,71 +1,52 @@
-"""Compares a student's new record with the one that it replaces."""
+"""Compares two records of a student."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import replace
 
-from ovid_grader.course.class_records import Change, Outcome, Record, Setup
+from ovid_grader.course.class_records import Outcome, Record, Setup
 from ovid_grader.judge.checks import NOT_RUN, Check
 from ovid_grader.lab.cases import Case
+from ovid_grader.report.reports import number
 
-NEW_UPLOAD = "the upload"
-NO_TEST, RELISTED = "no longer a test", "the tests and their weights are now those that a run reports"
+NO_TEST = "no longer a test"
 
 
-def with_change(
-    record: Record, earlier: Record | None, cases: list[Case], former: Sequence[Case] = ()
-) -> Record:
-    """`record` with the list of the changes so far, and with its own if a verdict differs from `earlier`.
-
-    `former` are the tests, with their points, that the lab had before it learned them from a run.
-    """
-    if earlier is None:
-        return record
-    changes = [*earlier.changes, *(each for each in record.changes if each not in earlier.changes)]
-    verdicts = {case.name: (_verdict(earlier, case), _verdict(record, case)) for case in cases}
-    tests = {name: [old, new] for name, (old, new) in verdicts.items() if old != new}
-    is_relisted = bool(former) and earlier.predates_listing()
-    old_cases = [*former] if is_relisted else cases
-    if is_relisted:
-        gone = [case for case in former if case.name in earlier.outcomes and case.name not in verdicts]
-        tests |= {case.name: [_verdict(earlier, case), NO_TEST] for case in gone}
-    is_comparable = earlier.build_failure or any(case.name in earlier.outcomes for case in old_cases)
-    scores = (_score(earlier, old_cases), _score(record, cases))
-    if (tests or (is_relisted and scores[0] != scores[1])) and is_comparable and not record.problem:
-        reasons = differences(earlier, record, list(tests))
-        reasons += [RELISTED] * (is_relisted and NEW_UPLOAD not in reasons)
-        changes.append(Change(record.graded_at, *scores, tests, reasons))
-    if earlier.submission_hash == record.submission_hash and earlier.setup_hash != record.setup_hash:
-        record = replace(record, regraded_because=setup_differences(earlier.setup, record.setup))
-    return replace(record, changes=changes)
+def verdicts(old: Record, new: Record, cases: list[Case], are_same_tests: bool) -> dict[str, list[str]]:
+    """The old and the new verdict of each test for which they differ."""
+    pairs = {case.name: [_verdict(old, case.name), _verdict(new, case.name)] for case in cases}
+    if not are_same_tests:
+        pairs |= {name: [_verdict(old, name), NO_TEST] for name in old.outcomes if name not in pairs}
+    return {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
 
 
 def differences(old: Record, new: Record, tests: list[str]) -> list[str]:
-    """How two gradings of these tests differed. Empty if nothing that a record knows of did."""
-    if old.submission_hash != new.submission_hash:
-        return [NEW_UPLOAD]
-    found = setup_differences(old.setup, new.setup) if old.setup_hash != new.setup_hash else []
+    """How two gradings of these tests of one upload differed. Empty if nothing that a record knows of did."""
+    found = []
     for name in tests:
         if name in old.outcomes and name in new.outcomes:
             found += _of_outcomes(old.outcomes[name], new.outcomes[name])
-        elif not (old.build_failure or new.build_failure):
-            found.append("the set of tests")
+        else:
+            found += setup_differences(old.setup, new.setup)
+            found += ["the set of tests"] * (not old.build_failure and not new.build_failure)
     return list(dict.fromkeys(found))
 
 
-def setup_differences(old: Setup | None, new: Setup | None) -> list[str]:
-    """Why two setups have different hashes."""
-    if old is None or new is None:
-        return _differing({"ovid": Setup.version_of(old)}, {"ovid": Setup.version_of(new)})
-    return _differing(old.facts(), new.facts())
+def setup_differences(old: Setup, new: Setup) -> list[str]:
+    """Why two setups are not equal."""
+    known = old.facts().keys() & new.facts().keys()
+    known -= {"ovid"} if old.code == new.code else set()
+    before, after = (
+        {name: text for name, text in each.facts().items() if name in known} for each in (old, new)
+    )
+    # Format 1 does not say what its hash is made of.
+    return _differing(before, after) or ["it has another setup"] * (old != new)
 
 
 def count(reasons: list[list[str]]) -> list[str]:
     """One line for each reason that some submissions have."""
     counts = Counter(text for each in reasons for text in each)
-    return [f"{text} ({number} submission{'s' * (number > 1)})" for text, number in counts.most_common()]
+    return [f"{text} ({count} submission{'s' * (count > 1)})" for text, count in counts.most_common()]
 
 
 def changed_runs(old: Record, new: Record) -> list[str]:
@@ -80,7 +61,7 @@ def changed_runs(old: Record, new: Record) -> list[str]:
 
 
 def _of_outcomes(old: Outcome, new: Outcome) -> list[str]:
-    found = ["the test"] * (old.test_hash != new.test_hash)
+    found = setup_differences(old.setup, new.setup) + ["the test"] * (old.test_hash != new.test_hash)
     if old.checks is None or new.checks is None:
         return found
     clocks = [
@@ -100,19 +81,12 @@ def _differing(old: dict[str, str], new: dict[str, str]) -> list[str]:
     ]
 
 
-def _verdict(record: Record, case: Case) -> str:
+def _verdict(record: Record, name: str) -> str:
     if record.build_failure:
         return "build failed"
-    if (outcome := record.outcomes.get(case.name)) is None:
+    if (outcome := record.outcomes.get(name)) is None:
         return NOT_RUN
-    return outcome.verdict + f", with {outcome.credit * 100:g} % of its points" * bool(outcome.credit)
-
-
-def _score(record: Record, cases: list[Case]) -> float | None:
-    """The points before any late penalty. Tests that the record lacks did not exist when it was made."""
-    outcomes = [(case, record.outcomes[case.name]) for case in cases if case.name in record.outcomes]
-    if record.build_failure:
-        return 0.0
-    if any(outcome.verdict == NOT_RUN for _, outcome in outcomes):
-        return None
-    return sum(outcome.score(case) for case, outcome in outcomes)
+    if outcome.extra:
+        return f"{outcome.verdict}, with {number(outcome.extra)} points"
+    is_partial = outcome.credit > 1 if outcome.is_correct else outcome.credit != 0
+    return outcome.verdict + f", with {outcome.credit * 100:g} % of its points" * is_partial

@@ -10,17 +10,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from ovid_grader.course.class_records import hash_tree
+from ovid_grader.course import overrides
+from ovid_grader.course.adjustments import Adjustment
+from ovid_grader.course.class_records import Records, hash_tree
 from ovid_grader.course.deadlines import Deadlines, days
+from ovid_grader.course.overrides import Overrides
 from ovid_grader.intake import class_export, scripts, uploads
 from ovid_grader.intake.class_export import Attempt, Student
 from ovid_grader.intake.similarity import Solutions
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.sandbox.work_folder import remove_tree
 
-# The folder in the results where a teacher puts a repaired submission, named after the student's key.
-OVERRIDES = "overrides"
-ARCHIVE_ENDINGS = ("", ".zip", ".tar.gz", ".tgz", ".tar")
 CANDIDATES_SHOWN_MAX = 5
 
 
@@ -32,14 +32,23 @@ class Entry:
     attempt: Attempt | None = None
     submission_hash: str = ""  # empty if there is nothing to grade
     unusable: str = ""  # why the upload cannot be graded
+    upload_hash: str = ""  # that of the submission, or else of the unusable files
+    is_override: bool = False
     notes: list[str] = field(default_factory=list)
+    due: datetime | None = None
     extension: datetime | None = None
     days_late: int = 0
     penalty_percent: float = 0.0
+    adjustment: Adjustment | None = None
     # What the teacher should check, although the student gets a grade.
     warnings: list[str] = field(default_factory=list)
     is_unmatched: bool = False
     copied: str = ""  # what the upload has of a known solution; it changes no grade
+
+    @property
+    def is_open(self) -> bool:
+        """Whether grading cannot give a score that reaches the student."""
+        return bool(self.unusable) or self.is_unmatched
 
     def lateness(self) -> str:
         """The extension and the late days in a few words, or nothing."""
@@ -53,69 +62,78 @@ class Entry:
 class Intake:
     """Turns students into entries."""
 
-    results: str | None  # a dry run needs no such folder
+    overrides: Overrides
     work: str
     programs: list[str]
     deadlines: Deadlines
+    records: Records
     solutions: Solutions | None = None
 
     def entry(self, student: Student) -> Entry:
         """Unpacks the student's upload once, to see whether it is usable and whether it has changed."""
-        entry = Entry(student, extension=self.deadlines.extensions.get(student.key))
+        extension = self.deadlines.extensions.get(student.key)
+        entry = Entry(student, due=extension or self.deadlines.default, extension=extension)
         self._choose_attempt(entry)
-        override = self._override(student.key)
+        override = self.overrides.path(student.key)
         if override is not None:
-            time = entry.attempt.submitted_at if entry.attempt else None
-            entry.attempt = Attempt(label="the teacher's copy", paths=[override], submitted_at=time)
-            entry.warnings.append(
-                f"{OVERRIDES}/{os.path.basename(override)} was graded instead of the upload"
-            )
+            self._apply_override(entry, override)
         if entry.attempt is not None:
+            entry.days_late = self.deadlines.days_late(student.key, entry.attempt.submitted_at)
+            entry.penalty_percent = self.deadlines.penalty_percent(student.key, entry.attempt.submitted_at)
             entry.notes += entry.attempt.notes
             try:
                 with self.unpacked(entry.attempt) as prepared:
-                    entry.submission_hash = hash_tree(prepared.folder)
+                    entry.submission_hash = self._hash(entry, prepared)
                     entry.notes += prepared.notes
                     entry.copied = self.solutions.copied_in(prepared.folder) if self.solutions else ""
                 if prepared.rivals and override is None:
                     entry.warnings.append(
                         f"the upload has a second, different submission in {scripts.listed(prepared.rivals)}; "
-                        f"the outer one counts unless you put another into {OVERRIDES}/{student.key}"
+                        f"the outer one counts unless you put another into {overrides.FOLDER}/{student.key}"
                     )
             except uploads.Unusable as error:
                 entry.unusable = str(error)
             except OSError as error:
                 class_export.check_not_full(error, self.work)
                 raise
+            entry.upload_hash = entry.submission_hash or overrides.hash_upload(entry.attempt)
         return entry
 
     @contextlib.contextmanager
-    def unpacked(self, attempt: Attempt) -> Iterator[uploads.Prepared]:
+    def unpacked(self, attempt: Attempt, keeps_outputs: bool = False) -> Iterator[uploads.Prepared]:
         """A private copy of an upload, which is deleted afterwards."""
         folder = tempfile.mkdtemp(dir=self.work)
         try:
-            yield uploads.prepare(attempt, os.path.join(folder, "submission"), self.programs)
+            yield uploads.prepare(
+                attempt, os.path.join(folder, "submission"), self.programs, keeps_outputs=keeps_outputs
+            )
         finally:
             remove_tree(folder)
 
-    def check_overrides(self, students: list[Student]) -> None:
-        """Raises UsageError for an override that would be ignored."""
-        if self.results is None:
-            return
-        folder = os.path.join(self.results, OVERRIDES)
-        used = {self._override(student.key) for student in students}
-        for name in sorted(os.listdir(folder)) if os.path.isdir(folder) else []:
-            if not name.startswith(".") and os.path.join(folder, name) not in used:
-                raise UsageError(
-                    f"{os.path.join(folder, name)}: each student can have one override, "
-                    "named like the student's feedback page without .html"
-                )
+    def _hash(self, entry: Entry, prepared: uploads.Prepared) -> str:
+        """Up to 0.6.0, an upload's hash included `ovid-runs`. It keeps that hash while its record has it."""
+        assert entry.attempt is not None
+        hashed = hash_tree(prepared.folder)
+        record = self.records.load(entry.student.key) if prepared.has_outputs else None
+        if record is None or record.submission_hash == hashed:
+            return hashed
+        with contextlib.suppress(uploads.Unusable), self.unpacked(entry.attempt, keeps_outputs=True) as whole:
+            if hash_tree(whole.folder) == record.submission_hash:
+                return record.submission_hash
+        return hashed
 
-    def _override(self, key: str) -> str | None:
-        if self.results is None:
-            return None
-        paths = (os.path.join(self.results, OVERRIDES, key + ending) for ending in ARCHIVE_ENDINGS)
-        return next(filter(os.path.exists, paths), None)
+    def _apply_override(self, entry: Entry, path: str) -> None:
+        replaced = self.overrides.replaced(entry.student.key, path, entry.attempt)
+        name = f"{overrides.FOLDER}/{os.path.basename(path)}"
+        if replaced.is_upload(entry.attempt) or entry.attempt is None:
+            entry.warnings.append(f"{name} was graded instead of the upload")
+        else:
+            entry.notes.clear()  # They describe the newer upload.
+            entry.warnings.append(
+                f"{name} is older than the upload, but still counts; remove it to grade the newer upload"
+            )
+        entry.attempt = Attempt(label="the teacher's copy", paths=[path], submitted_at=replaced.time)
+        entry.is_override = True
 
     def _choose_attempt(self, entry: Entry) -> None:
         """The last attempt counts, unless it is so late that it would score nothing and an earlier one is not."""
@@ -130,8 +148,6 @@ class Intake:
             entry.notes.append(f"the last of {len(attempts)} attempts was graded")
         entry.warnings += attempt.warnings
         entry.is_unmatched = attempt.is_unmatched
-        entry.days_late = self.deadlines.days_late(key, attempt.submitted_at)
-        entry.penalty_percent = self.deadlines.penalty_percent(key, attempt.submitted_at)
         if attempt.submitted_at is None and attempt.is_marked_late:
             entry.warnings.append("marked as late, but the export has no time, so ovid applied no penalty")
         elif attempt.submitted_at is None and self.deadlines.default is not None:
@@ -153,12 +169,17 @@ def find_student(students: list[Student], text: str, option: str) -> Student:
 def matching(students: list[Student], text: str) -> list[Student]:
     """The students with this key, name or id, or else those whose key or name contains `text`."""
     wanted = _folded(text)
-    if not wanted:
-        return []
-    exact = [each for each in students if each.key == text] or [
-        each for each in students if wanted in map(_folded, (each.name, *each.ids.values()))
+    return named(students, text) or [
+        each for each in students if wanted and (wanted in _folded(each.key) or wanted in _folded(each.name))
     ]
-    return exact or [each for each in students if wanted in _folded(each.key) or wanted in _folded(each.name)]
+
+
+def named(students: list[Student], text: str) -> list[Student]:
+    """The students with this key, or else with this whole name or id."""
+    wanted = _folded(text)
+    return [each for each in students if each.key == text] or [
+        each for each in students if wanted and wanted in map(_folded, (each.name, *each.ids.values()))
+    ]
 
 
 def _folded(text: str) -> str:

@@ -106,9 +106,8 @@ class Graders:
             texts = [
                 each["text"] for each in test["findings"] if Audience(each["audience"]) is Audience.STUDENT
             ]
-            outcome = Outcome(
-                hash_test(case), test["verdict"], test["seconds"], clean("\n".join(texts)), _flakiness(test)
-            )
+            outcome = Outcome(hash_test(case), test["verdict"], record.setup, test["seconds"])
+            outcome.explanation, outcome.flaky = clean("\n".join(texts)), _flakiness(test)
             outcome.checks, outcome.conditions = checks, {**self.conditions, **report["conditions"]}
             outcome.credit, outcome.extra = test.get("credit", 0.0), test.get("extra", 0.0)
             outcome.passed_on_linux = any(each["kind"] == PASSED_ON_LINUX for each in test["findings"])

@@ -1,9 +1,13 @@
-"""The output of a dry run: what an export holds for each student."""
+"""Lists for the terminal: what an export holds for each student, and the scores that a command changes."""
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
+
 from ovid_grader.course.class_entries import Entry
-from ovid_grader.course.class_grades import NO_SUBMISSION, UNUSABLE
+from ovid_grader.course.class_grades import NO_SUBMISSION, UNUSABLE, Grade
+from ovid_grader.course.class_ledger import Change
+from ovid_grader.course.class_queue import Task
 from ovid_master.system.text import printable
 
 
@@ -23,3 +27,24 @@ def lines(entries: list[Entry], unassigned: list[tuple[str, str]], ending: str) 
     usable = sum(bool(entry.submission_hash) for entry in entries)
     found.append(f"{len(entries)} students, {usable} with an upload that can be graded; {ending}")
     return [printable(line) for line in found]
+
+
+def changes(entered: list[Change], grades: list[Grade], postponed: list[Task], is_dry: bool) -> list[str]:
+    """A command's entries in the ledger, the tests that a dry run has left out, and the verdicts that it has kept."""
+    found = [f"    {line}" for change in entered if change.is_notable for line in change.lines()]
+    waiting: dict[int, list[str]] = defaultdict(list)
+    for task in postponed:
+        waiting[len(task.cases)] += [entry.student.key for entry in task.entries]
+    for count, keys in waiting.items():
+        found.append(
+            f"    {', '.join(keys)}: not known yet, because {count} test{'s' * (count > 1)} would run"
+        )
+    if found:
+        found.insert(0, "scores that would change:" if is_dry else "changed scores:")
+    elif is_dry:
+        found.append("no score would change")
+    origins = Counter(grade.origin for grade in grades if grade.origin)
+    return found + [
+        f"{count} of {len(grades)} students keep their verdicts from {text}; --regrade replaces them"
+        for text, count in origins.items()
+    ]

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from ovid_grader.course import class_changes, class_runtimes
 from ovid_grader.course.class_entries import Entry
 from ovid_grader.course.class_grades import BUILD_FAILED, NOT_GRADED
-from ovid_grader.course.class_ledger import Ledger
 from ovid_grader.course.class_records import Records, Setup
+from ovid_grader.course.class_verdicts import Verdicts
 from ovid_grader.judge.checks import GAPS, Check
 from ovid_grader.lab.cases import UsageError
 
@@ -24,10 +24,8 @@ class Choice:
     entry: Entry
     source: Records
     rank: tuple[bool, bool, bool, int, float]
-    setup_hash: str
-    setup: Setup | None
+    setups: frozenset[Setup]  # of its verdicts
     lacking: frozenset[Check]  # the checks that its machine did not have
-    is_mixed: bool  # whether some of its verdicts come from another setup
     runtimes: class_runtimes.Runtimes
 
     @property
@@ -36,80 +34,82 @@ class Choice:
         return self.rank[0]
 
 
-def choose(entries: list[Entry], ledger: Ledger, folders: list[str], accepts_weaker: bool) -> list[Choice]:
-    """For each student: verdicts before a failed build, then the ledger's setup, more checks, and the later one."""
-    own = ledger.records
+def choose(
+    entries: list[Entry], verdicts: Verdicts, folders: list[str], accepts_weaker: bool
+) -> list[Choice]:
+    """For each student: verdicts before a failed build, then this run's setup, more checks, and the later one."""
+    if not folders:
+        return []
+    own = verdicts.records
     sources = [own, *(Records(os.path.abspath(folder), own.lab) for folder in folders)]
     for folder, source in zip(folders, sources[1:]):
         if not os.path.isdir(os.path.dirname(source.path(""))):
             raise UsageError(f"--merge {folder}: this is not the --out folder of a run with --class")
-    candidates = [_candidates(entry, ledger, sources) for entry in entries]
+    candidates = [_candidates(entry, verdicts, sources) for entry in entries]
     choices = [max(each, key=lambda choice: choice.rank) for each in candidates if each]
     if not accepts_weaker:
         held = [choice for each in candidates for choice in each if choice.source == own and choice.has_score]
-        _check_alike([each for each in choices if each.has_score], held, ledger)
+        _check_alike([each for each in choices if each.has_score], held, verdicts)
     return choices
 
 
-def take(choices: list[Choice], ledger: Ledger) -> None:
-    """Adds the chosen records to the ledger, each with the failed regrade that followed it, if any."""
-    for choice in (each for each in choices if each.source != ledger.records):
-        record = ledger.counting(choice.entry, choice.source)
+def take(choices: list[Choice], verdicts: Verdicts) -> None:
+    """Adds the chosen records to the folder, each with the failed regrade that followed it, if any."""
+    for choice in (each for each in choices if each.source != verdicts.records):
+        record = verdicts.counting(choice.entry, choice.source)
         latest = choice.source.load(choice.entry.student.key)
         for each in filter(None, [latest] if record == latest else [record, latest]):
-            ledger.add(choice.entry, each)
+            verdicts.add(choice.entry, each)
 
 
-def _candidates(entry: Entry, ledger: Ledger, sources: list[Records]) -> list[Choice]:
+def _candidates(entry: Entry, verdicts: Verdicts, sources: list[Records]) -> list[Choice]:
     records = {
         source: record
         for source in sources
-        if (record := ledger.counting(entry, source) or source.load(entry.student.key))
+        if (record := verdicts.counting(entry, source) or source.load(entry.student.key))
     }
     # A record of an earlier version is complete if it has every test that the student's other such records have.
-    old_cases = ledger.scored_cases(
+    old_cases = verdicts.scored_cases(
         each for each in records.values() if each.submission_hash == entry.submission_hash
     )
     found = []
     for source, record in records.items():
-        grade = ledger.grade_of(entry, record, old_cases if ledger.old_tests(record) else ledger.cases)
-        lacking, is_mixed = record.lacking(), any(each.is_carried for each in grade.outcomes.values())
-        is_current = record.setup_hash == ledger.setup_hash and not is_mixed
+        grade = verdicts.grade_of(entry, record, old_cases if verdicts.old_tests(record) else verdicts.cases)
+        setups = frozenset([each.setup for each in grade.outcomes.values()] or [record.setup])
+        lacking, is_current = record.lacking(), setups == {verdicts.setup}
         status = grade.status
         rank = (status != NOT_GRADED, status != BUILD_FAILED, is_current, -len(lacking), record.graded_at)
-        runtimes = class_runtimes.of(grade)
-        found.append(
-            Choice(entry, source, rank, record.setup_hash, record.setup, lacking, is_mixed, runtimes)
-        )
+        found.append(Choice(entry, source, rank, setups, lacking, class_runtimes.of(grade)))
     return found
 
 
-def _check_alike(scored: list[Choice], held: list[Choice], ledger: Ledger) -> None:
+def _check_alike(scored: list[Choice], held: list[Choice], verdicts: Verdicts) -> None:
     """Raises UsageError if the same upload could have earned more in one record's way of grading than in another's.
 
     `held` are the records that count before the merge. Those of an earlier version need no consent to keep counting,
     but they set a standard for the others: their checks, and either their setup or that of the merge itself.
     """
-    old = {each.setup_hash for each in held if not ledger.setup.has_code_of(each.setup)}
-    counts = Counter(each.setup_hash for each in scored)
-    usual = ledger.setup_hash
-    if counts and not old and usual not in counts:
+    accepted = {
+        setup
+        for each in held
+        for setup in each.setups
+        if verdicts.is_old(setup) or setup.instead_of == verdicts.class_options
+    }
+    counts = Counter(setup for each in scored for setup in each.setups)
+    usual = verdicts.setup
+    if counts and not accepted and usual not in counts:
         usual = counts.most_common(1)[0][0]
-    usual_setup = next((each.setup for each in scored if each.setup_hash == usual), ledger.setup)
     # A failed build has no checks to compare.
     built = [each.lacking for each in [*scored, *held] if each.rank[1]]
     common = frozenset.intersection(*built) if built else frozenset()
     lines, checked = [], []
     for each in scored:
-        is_own = each.source == ledger.records
-        if is_own and each.setup_hash in old:
+        if each.source == verdicts.records and not accepted.isdisjoint(each.setups):
             continue
         checked.append(each)
         texts = [f"its tests {GAPS[check]}" for check in Check if check in each.lacking - common]
-        if each.setup_hash not in {usual, *old}:
-            texts += class_changes.setup_differences(each.setup, usual_setup) or ["it has another setup"]
-        if each.is_mixed and not is_own:
-            texts.append("some of its verdicts come from another version of ovid or other options")
+        others = each.setups - {usual, *accepted}
+        texts += sorted({text for setup in others for text in class_changes.setup_differences(setup, usual)})
         lines += [f"    {each.entry.student.key} in {each.source.results}: {'; '.join(texts)}"] * bool(texts)
     if lines:
         more = [f"    and {len(lines) - STUDENTS_SHOWN_MAX} more"] * (len(lines) > STUDENTS_SHOWN_MAX)

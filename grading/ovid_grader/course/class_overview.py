@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import statistics
-import time
 from collections import Counter
 from urllib.parse import quote
 
-from ovid_grader.course import class_changes, feedback_page
-from ovid_grader.course.class_grades import GRADED, Grade, changed_conditions, changed_scores, changed_tests
+from ovid_grader.course import feedback_page
+from ovid_grader.course.class_grades import GRADED, Grade
+from ovid_grader.course.class_ledger import FILE as LEDGER
+from ovid_grader.course.class_ledger import Change
 from ovid_grader.course.filled_roster import Conflict, Target
 from ovid_grader.intake.class_export import COMMIT_TIMES, Export, Student
 from ovid_grader.lab.cases import Case
@@ -27,14 +28,14 @@ def render(
     target: Target | None,
     files: list[str],
     conflicts: list[Conflict],
-    now: float,
+    changes: list[Change],
 ) -> str:
-    """The page. `files` are the gradebook and the other files to upload."""
+    """The page. `files` are the gradebook and the other files to upload, and `changes` the ledger's entries."""
     links = _links(grades)
     replaced = [[links[each.student.key], each.text] for each in conflicts]
     points = sum(case.points for case in cases)
     counts = Counter(grade.status for grade in grades).most_common()
-    written = time.strftime("%Y-%m-%d %H:%M %Z", time.localtime(now))
+    written = f"last changed {changes[-1].time()}" if changes else "not graded yet"
     body = [
         tag("h1", f"Lab {lab}"),
         tag(
@@ -52,19 +53,18 @@ def render(
             *(part for name in files for part in (tag("a", name, href=name), ". ")),
             "This page shows hidden tests; do not share it.",
         ),
+        *(
+            [tag("p", f"There is no gradebook. {export.why_no_gradebook}.")]
+            if export.why_no_gradebook
+            else []
+        ),
         *([tag("p", f"In the roster, {target.describe()}.")] if target else []),
         *([tag("p", f"Note that {COMMIT_TIMES}.")] if export.has_commit_times else []),
         *_section("Needs attention", _attention(grades, export), "Nothing."),
-        *(
-            _section("Scores that the roster already had", table(["Student", "Score"], replaced), "")
-            if replaced
-            else []
-        ),
+        *(_section("Check before you import", table(["Student", "Score"], replaced), "") if replaced else []),
         *_copies(grades, links),
-        *_section("Changed scores", _changes(grades, links), "No regrade has changed a verdict."),
-        *(
-            tag("p", f"Graded again because {reason}.")
-            for reason in class_changes.count([grade.regraded_because for grade in grades])
+        *_section(
+            "Changed scores", _changes(changes, links), "No score has changed since it was first given."
         ),
         *_origins(grades, links),
         *_section("Scores", _scores(grades, points), "No student has a score yet."),
@@ -114,19 +114,24 @@ def _attention(grades: list[Grade], export: Export) -> Html | None:
     return table(["Student or file", "Why"], rows) if rows else None
 
 
-def _changes(grades: list[Grade], links: dict[str, Html]) -> Html | None:
-    changes = [(change, grade) for grade in grades for change in grade.changes]
-    rows = [
-        [
-            links[grade.entry.student.key],
-            time.strftime("%Y-%m-%d %H:%M", time.localtime(change.at)),
-            changed_scores(change),
-            join(tag("div", line) for line in changed_tests(change)),
-            changed_conditions(change),
-        ]
-        for change, grade in sorted(changes, key=lambda pair: -pair[0].at)
-    ]
-    return table(["Student", "When", "Points", "Tests", "What differed"], rows) if rows else None
+def _changes(changes: list[Change], links: dict[str, Html]) -> Html | None:
+    """The entries after each student's first score, latest first."""
+    scored: set[str] = set()
+    rows = []
+    for change in changes:
+        if change.is_notable and (change.student in scored or change.old_score is not None):
+            why = [*change.causes, *change.verdicts(), *change.details]
+            when = join([change.time(), tag("div", change.by, class_="soft")])
+            student = links.get(change.student, change.name)
+            rows.append([student, when, change.scores(), join(tag("div", line) for line in why)])
+        if change.standing.score is not None:
+            scored.add(change.student)
+    if not rows:
+        return None
+    caption = tag(
+        "p", "These are the gradebook's scores. ", tag("a", LEDGER, href=LEDGER), " has all entries."
+    )
+    return join([caption, table(["Student", "When", "Score", "Why"], rows[::-1])])
 
 
 def _origins(grades: list[Grade], links: dict[str, Html]) -> list[Html]:
@@ -146,8 +151,8 @@ def _scores(grades: list[Grade], points: float) -> Html | None:
     scores = [grade.score for grade in grades if grade.score is not None]
     if not scores or not points:
         return None
-    # Full points have their own bar.
-    counts = Counter(int(round(BINS * score / points, 6)) for score in scores)
+    # Full points have their own bar, which they share with extra credit.
+    counts = Counter(min(BINS, max(0, int(round(BINS * score / points, 6)))) for score in scores)
     bars = [
         tag(
             "div",
@@ -214,7 +219,7 @@ def _students(grades: list[Grade], links: dict[str, Html]) -> Html:
     for grade in grades:
         entry = grade.entry
         passed = sum(outcome.is_correct for outcome in grade.outcomes.values())
-        score = "" if grade.score is None else str(number(grade.score))
+        score = "" if grade.score is None else str(number(round(grade.score, 2)))
         tests = str(passed) if grade.status == GRADED else ""
         rows.append([links[entry.student.key], score, grade.status, tests, entry.lateness()])
     return table(["Student", "Score", "Status", "Tests passed", "Deadline"], rows, (1, 3))

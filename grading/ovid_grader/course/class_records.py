@@ -1,12 +1,10 @@
-"""The stored results of a class, from which the gradebook and the pages are made.
+"""The stored verdicts of a class.
 
 `records/KEY.json` is a student's latest record. Before another replaces it, it is copied to `records/earlier/KEY/`,
-where nothing is ever changed. A verdict counts while the hashes of its submission and its test match. The hash of the
-setup only tells a rerun what to grade again. Points are not stored, so changing them needs no regrading.
+where nothing is ever changed. A verdict counts while the hashes of its submission and its test match. Its setup only
+tells a rerun what to grade again. Points are not stored, so changing them needs no regrading.
 
-Format 1, which ovid 0.2.0 and 0.3.0 wrote, lacks the fields that say how a verdict was reached. Only a record
-that needs `credit` or `passed_on_linux` has format 3, which adds these fields. Only a record with extra credit or a
-deduction has format 4, which adds `extra`, and in which `credit` can be negative or above 1.
+`earlier_records.py` converts the formats 1 to 3.
 """
 
 from __future__ import annotations
@@ -14,18 +12,20 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import shutil
 import stat
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+from ovid_grader.course import earlier_records
 from ovid_grader.judge.checks import CORRECT, Check, Checks
 from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.report.report_files import write_whole
 
-FORMAT, FORMAT_OF_SUITES, FORMAT_OF_EXTRA_CREDIT = 2, 3, 4
+FORMAT = 4
 # Among the conditions of an outcome whose lab has learned its tests from a run.
 LISTED = {"the list of tests": "from a run"}
 FOLDER, EARLIER = "records", "earlier"
@@ -33,28 +33,28 @@ FOLDER, EARLIER = "records", "earlier"
 
 @dataclass(frozen=True)
 class Setup:
-    """What all verdicts of one run depend on."""
+    """What a verdict depends on, besides the upload, the test and the machine."""
 
-    version: str  # as the program ovid gives it
+    version: str = field(compare=False)  # a machine without the program ovid does not know it
     code: str  # a hash of the grader, which also tells apart builds between two releases
-    options: str
-    lab: str  # a hash of the lab's description and model
+    options: str | None  # None in format 1, which has one hash of everything in `code`
+    lab: str  # a short hash of the lab's description and model
+    # If the teacher gave `options` for a regrade of some students or tests: the class's own at that time.
+    instead_of: str | None = field(default=None, compare=False)
 
-    @staticmethod
-    def version_of(setup: Setup | None) -> str:
-        """The version for people. Records of format 1 have no setup."""
-        return f"{setup.version} (code {setup.code[:8]})" if setup else "0.3.0 or earlier"
-
-    def has_code_of(self, other: Setup | None) -> bool:
-        """Whether the same version of ovid made both."""
-        return other is not None and other.code == self.code
+    @property
+    def release(self) -> str:
+        """The version for people."""
+        return self.version if self.options is None else f"{self.version} (code {self.code[:8]})"
 
     def facts(self) -> dict[str, str]:
         """The fields for people."""
+        if self.options is None:
+            return {"ovid": self.release}
         return {
-            "ovid": Setup.version_of(self),
+            "ovid": self.release,
             "the list of options": self.options,
-            "the hash of the lab's description and model": self.lab[:8],
+            "the hash of the lab's description and model": self.lab,
         }
 
 
@@ -64,16 +64,15 @@ class Outcome:
 
     test_hash: str
     verdict: str
+    setup: Setup
     seconds: float = 0.0
     explanation: str = ""
     flaky: str = ""  # how runs of this test disagreed, if they did
     trace: str = ""  # the trace page, gzipped and in base64
     checks: Checks | None = None
-    # The setup, the sandbox, the versions of the runtimes and the servers' variables, for people.
+    # The sandbox, the versions of the runtimes and the servers' variables, for people.
     conditions: dict[str, str] = field(default_factory=dict)
     failed_run: ReplayFile | None = None
-    is_carried: bool = False  # whether its setup differs from that of its record
-    code: str = ""  # if it is carried, the `Setup.code` that gave it; format 1 has none
     credit: float = 0.0  # see `Case.score`
     passed_on_linux: bool = False  # although it is wrong
     extra: float = 0.0  # see `Case.score`
@@ -81,14 +80,10 @@ class Outcome:
     @staticmethod
     def from_json(values: dict[str, Any]) -> Outcome:
         """The inverse of `asdict`."""
-        outcome = Outcome(**values)
+        outcome = Outcome(**{**values, "setup": Setup(**values["setup"])})
         outcome.checks = Checks.from_json(values["checks"]) if outcome.checks else None
         outcome.failed_run = ReplayFile(**values["failed_run"]) if outcome.failed_run else None
         return outcome
-
-    def carried_from(self, setup: Setup | None) -> Outcome:
-        """The outcome as a record with another setup stores it."""
-        return self if self.is_carried else replace(self, is_carried=True, code=setup.code if setup else "")
 
     @property
     def gaps(self) -> list[Check]:
@@ -111,61 +106,35 @@ class Outcome:
 
 
 @dataclass
-class Change:
-    """A regrade that changed verdicts. The scores are before any late penalty, and None if undecided."""
-
-    at: float
-    old_score: float | None
-    new_score: float | None
-    tests: dict[str, list[str]]  # the old and the new verdict of each
-    differences: list[str]
-
-
-@dataclass
 class Record:
     """One grading of one submission."""
 
     lab: str
-    setup_hash: str
     submission_hash: str
+    setup: Setup  # of the latest build; a regrade of some tests keeps the others' outcomes with their setups
     graded_at: float = 0.0
     build_failure: str = ""
     problem: str = ""  # why some tests have no outcome
     outcomes: dict[str, Outcome] = field(default_factory=dict)
-    setup: Setup | None = None
-    changes: list[Change] = field(default_factory=list)  # all of this student's, oldest first
-    regraded_because: list[str] = field(default_factory=list)  # how the setup differed from the one before
+
+    @staticmethod
+    def from_json(values: dict[str, Any]) -> Record:
+        """The inverse of `asdict`."""
+        outcomes = {name: Outcome.from_json(each) for name, each in values["outcomes"].items()}
+        return Record(**{**values, "setup": Setup(**values["setup"]), "outcomes": outcomes})
 
     def lacking(self) -> frozenset[Check]:
         """The checks that some test missed because its machine did not have them."""
         return frozenset(check for outcome in self.outcomes.values() for check in outcome.lacking)
 
-    def predates_listing(self) -> bool:
-        """Whether it has verdicts, none of which is for a test that a run has named."""
-        conditions = (outcome.conditions for outcome in self.outcomes.values())
-        return bool(self.outcomes) and all(LISTED.keys().isdisjoint(each) for each in conditions)
-
-    def to_json(self) -> dict[str, Any]:
-        """In the earliest format that can hold it."""
-        values = asdict(self)
-        if any(outcome.extra or not 0 <= outcome.credit <= 1 for outcome in self.outcomes.values()):
-            return {"format": FORMAT_OF_EXTRA_CREDIT, **values}
-        for outcome in values["outcomes"].values():
-            del outcome["extra"]
-        if any(outcome.credit or outcome.passed_on_linux for outcome in self.outcomes.values()):
-            return {"format": FORMAT_OF_SUITES, **values}
-        for outcome in values["outcomes"].values():
-            del outcome["credit"], outcome["passed_on_linux"]
-        return {"format": FORMAT, **values}
+    def is_listed(self) -> bool:
+        """Whether it has a verdict for a test that a run has named."""
+        return any(LISTED.keys() & outcome.conditions.keys() for outcome in self.outcomes.values())
 
     def outcome_of(self, case: Case) -> Outcome | None:
         """The test's outcome, unless the test has changed since."""
         outcome = self.outcomes.get(case.name)
         return outcome if outcome and outcome.test_hash == hash_test(case) else None
-
-    def missing(self, cases: list[Case]) -> list[Case]:
-        """The tests without a valid outcome."""
-        return [case for case in cases if self.outcome_of(case) is None]
 
 
 @dataclass(frozen=True)
@@ -198,11 +167,27 @@ class Records:
                 if not earlier or earlier[-1].read_bytes() != data:
                     folder.mkdir(parents=True, exist_ok=True)
                     write_whole(str(folder / f"{int(earlier[-1].stem) + 1 if earlier else 1}.json"), data)
-            write_whole(str(latest), json.dumps(record.to_json(), indent=1).encode())
+            write_whole(str(latest), json.dumps({"format": FORMAT, **asdict(record)}, indent=1).encode())
         except OSError as error:
             raise UsageError(f"cannot write {latest}: {error.strerror}") from error
 
-    save = add  # Deprecated.
+    def keys(self) -> list[str]:
+        """The students who have a record."""
+        return sorted(path.stem for path in Path(self.results, FOLDER).glob("*.json"))
+
+    def check(self) -> None:
+        """Raises UsageError if the folder is another lab's."""
+        for key in self.keys()[:1]:
+            self.load(key)
+
+    def draft(self, folder: str) -> Records:
+        """The same records in another folder, where new ones leave these unchanged."""
+        own, draft = Path(self.results, FOLDER), Path(folder, FOLDER)
+        if own.is_dir():
+            # No file is ever written in place, so links will do.
+            shutil.copytree(own, draft, copy_function=os.symlink)
+        draft.mkdir(parents=True, exist_ok=True)
+        return Records(folder, self.lab)
 
     def _earlier(self, key: str) -> list[Path]:
         paths = Path(self.results, FOLDER, EARLIER, key).glob("*.json")
@@ -212,14 +197,12 @@ class Records:
         try:
             with open(path, encoding="utf-8") as file:
                 values = json.load(file)
-            if values.pop("format") not in (1, FORMAT, FORMAT_OF_SUITES, FORMAT_OF_EXTRA_CREDIT):
+            version = values.pop("format")
+            if version not in (*earlier_records.FORMATS, FORMAT):
                 raise UsageError(
                     f"{path} was written by a later version of ovid; upgrade, or use another folder"
                 )
-            outcomes = {name: Outcome.from_json(each) for name, each in values.pop("outcomes").items()}
-            changes = [Change(**change) for change in values.pop("changes", [])]
-            record = Record(**values, outcomes=outcomes, changes=changes)
-            record.setup = Setup(**values["setup"]) if record.setup else None
+            record = Record.from_json(values if version == FORMAT else earlier_records.converted(values))
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -245,7 +228,7 @@ def hash_test(case: Case) -> str:
 
 def hash_files(paths: Iterable[str]) -> str:
     """A hash of the contents of files, in the given order."""
-    return hash_values(*map(_hash_file, paths))
+    return hash_values(*map(hash_file, paths))
 
 
 def hash_tree(root: str) -> str:
@@ -256,13 +239,14 @@ def hash_tree(root: str) -> str:
         for path in (os.path.join(parent, name) for name in [*folders, *files]):
             mode = os.lstat(path).st_mode
             content = (
-                _hash_file(path) if stat.S_ISREG(mode) else os.readlink(path) if stat.S_ISLNK(mode) else ""
+                hash_file(path) if stat.S_ISREG(mode) else os.readlink(path) if stat.S_ISLNK(mode) else ""
             )
             entries.append((os.path.relpath(path, root), content, bool(mode & stat.S_IXUSR)))
     return hash_values(*sorted(entries))
 
 
-def _hash_file(path: str) -> str:
+def hash_file(path: str) -> str:
+    """A hash of a file's contents."""
     digest = hashlib.sha256()
     with open(path, "rb") as file:
         while block := file.read(1 << 20):

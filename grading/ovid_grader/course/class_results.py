@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from pathlib import Path
 
 from ovid_grader.course import (
     class_overview,
@@ -15,7 +17,9 @@ from ovid_grader.course import (
     filled_roster,
     gradebook,
 )
-from ovid_grader.course.class_grades import Grade, changed_conditions, changed_scores, changed_tests
+from ovid_grader.course.class_grades import Grade
+from ovid_grader.course.class_ledger import FILE as LEDGER
+from ovid_grader.course.class_ledger import Change
 from ovid_grader.course.feedback_page import FOLDER as FEEDBACK
 from ovid_grader.course.filled_roster import Target
 from ovid_grader.intake.class_export import Export
@@ -25,6 +29,7 @@ from ovid_grader.report.report_files import write_whole
 from ovid_grader.report.reports import number
 
 GRADEBOOK, WORKBOOK, DETAILS, OVERVIEW = "gradebook.csv", "gradebook.xlsx", "details.csv", "index.html"
+LOCK = ".lock"
 CONCERNS_PRINTED_MAX = 20
 
 
@@ -34,27 +39,64 @@ class Published:
 
     files: list[str]  # for the learning management system; the gradebook is first
     conflicts: list[filled_roster.Conflict]
+    problem: str = ""  # why there is no gradebook
 
 
-@dataclass(frozen=True)
+@dataclass
 class Results:
     """One results folder."""
 
     folder: str
     lab: str
-    cases: list[Case]
+    cases: list[Case]  # that count
+    target: Target | None = None  # the roster's column
+    _is_locked: bool = field(default=False, init=False)
 
     @property
     def points(self) -> float:
         """The highest possible score."""
         return sum(case.points for case in self.cases)
 
+    @property
+    def maximum(self) -> float:
+        """The gradebook's value for all points."""
+        return (self.target and self.points and self.target.column.maximum) or self.points
+
+    def scaled(self, score: float | None) -> float | None:
+        """The gradebook's value for a score."""
+        if score is None:
+            return None
+        return self.target.scaled(score) if self.target else round(score, 2)
+
+    def unscaled(self, value: float | None) -> float | None:
+        """The score that gives a value in the gradebook."""
+        return value * self.points / self.maximum if value is not None and self.maximum else value
+
+    def lock(self, until: contextlib.ExitStack) -> None:
+        """Keeps other commands out of the folder, if it exists. They would undo each other's entries."""
+        if self._is_locked or not os.path.isdir(os.path.join(self.folder, class_records.FOLDER)):
+            return
+        try:
+            file = os.open(os.path.join(self.folder, LOCK), os.O_WRONLY | os.O_CREAT, 0o666)
+        except OSError as error:
+            raise UsageError(f"--out {self.folder}: {error.strerror}") from error
+        until.callback(os.close, file)
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise UsageError(
+                f"another command is grading into {self.folder}; wait until it has ended"
+            ) from error
+        except OSError:
+            pass  # Some clusters' file systems have no locks.
+        self._is_locked = True
+
     def check_apart_from(self, export: str, roster: str | None) -> None:
         """Raises UsageError if writing the results would change the export or the roster, or replace other files."""
         own, other = os.path.realpath(self.folder), os.path.realpath(export)
         if os.path.commonpath([own, other]) == other:
             raise UsageError(f"--out {self.folder} is inside the export; choose a folder outside it")
-        names = (GRADEBOOK, WORKBOOK, DETAILS, OVERVIEW, FEEDBACK, feedback_zip.FILE)
+        names = (GRADEBOOK, WORKBOOK, DETAILS, OVERVIEW, FEEDBACK, LEDGER, feedback_zip.FILE)
         if roster and os.path.realpath(roster) in (os.path.join(own, name) for name in names):
             raise UsageError(f"--roster {roster} would be overwritten by the results; pass a copy of it")
         if not os.path.isdir(os.path.join(own, class_records.FOLDER)):
@@ -73,14 +115,16 @@ class Results:
         except OSError as error:
             raise UsageError(f"--out {self.folder}: {error.strerror}") from error
 
-    def write_feedback(self, grade: Grade) -> None:
-        """Writes a student's page."""
-        page = feedback_page.render(grade, self.lab, self.cases)
-        self._write(feedback_page.path(grade), page)
+    def write_feedback(self, grade: Grade, history: list[Change]) -> None:
+        """Writes a student's page. One whose score is held keeps the page that explains it."""
+        if grade.held and os.path.exists(os.path.join(self.folder, feedback_page.path(grade))):
+            return
+        scale = (self.scaled(grade.score), self.maximum)
+        self._write(
+            feedback_page.path(grade), feedback_page.render(grade, self.lab, self.cases, scale, history)
+        )
 
-    def write_class(
-        self, grades: list[Grade], export: Export, target: Target | None, now: float
-    ) -> Published:
+    def write_class(self, grades: list[Grade], export: Export, changes: list[Change]) -> Published:
         """Writes the gradebook and the overview, and removes the pages of students who have left the export."""
         rows = [
             gradebook.Row(
@@ -93,22 +137,11 @@ class Results:
             )
             for grade in grades
         ]
-        if target is None:
-            published = Published([GRADEBOOK], [])
-            self._write(GRADEBOOK, gradebook.text(rows, rows[0].student.gradebook, self.lab, self.points))
-        else:
-            data, conflicts = target.fill(rows)
-            is_text = GRADEBOOK.endswith(target.roster.sheet.suffix)
-            published = Published([GRADEBOOK if is_text else WORKBOOK], conflicts)
-            self._write(published.files[0], data)
-            self._write(DETAILS, gradebook.text(rows, PLAIN, self.lab, self.points))
-            if not is_text:
-                with contextlib.suppress(FileNotFoundError):
-                    os.unlink(os.path.join(self.folder, GRADEBOOK))  # It has an earlier run's scores.
+        published = self._write_gradebook(rows, export.why_no_gradebook)
         if feedback_zip.write(self.folder, grades, export.system):
             published.files.append(feedback_zip.FILE)
         page = class_overview.render(
-            grades, self.lab, self.cases, export, target, published.files, published.conflicts, now
+            grades, self.lab, self.cases, export, self.target, published.files, published.conflicts, changes
         )
         self._write(OVERVIEW, page)
         current = {feedback_page.path(grade) for grade in grades}
@@ -117,28 +150,30 @@ class Results:
                 os.unlink(os.path.join(self.folder, FEEDBACK, name))
         return published
 
+    def _write_gradebook(self, rows: list[gradebook.Row], problem: str) -> Published:
+        files: dict[str, str | bytes] = {}
+        conflicts: list[filled_roster.Conflict] = []
+        if self.target:
+            data, conflicts = self.target.fill(rows)
+            files[GRADEBOOK if self.target.suffix == ".csv" else WORKBOOK] = data
+        elif not problem:
+            files[GRADEBOOK] = gradebook.text(rows, rows[0].student.gradebook, self.lab, self.points)
+        if self.target or problem:
+            files[DETAILS] = gradebook.text(rows, PLAIN, self.lab, self.points)
+        for name in (GRADEBOOK, WORKBOOK, DETAILS):
+            if name in files:
+                self._write(name, files[name])
+            else:
+                Path(self.folder, name).unlink(missing_ok=True)  # It has an earlier run's scores.
+        return Published([next(iter(files))], conflicts, problem)
+
     def describe(self, grade: Grade) -> str:
         """A student's result in a few words."""
-        if grade.score is None or grade.cause:
-            return grade.concerns()[0]
+        if grade.earned is None or grade.cause:
+            return grade.problem()
         penalty = grade.entry.penalty_percent
         late = f", after a late penalty of {number(penalty)} %" if penalty else ""
-        return f"{number(grade.score)} of {number(self.points)} points{late}"
-
-    def changes(self, grades: list[Grade], new: set[str]) -> list[str]:
-        """Lists the latest change of the students with these keys, and the verdicts that this run did not give."""
-        lines = []
-        for grade in (grade for grade in grades if grade.entry.student.key in new):
-            change = grade.changes[-1]
-            lines.append(f"    {grade.entry.student.key}: {changed_scores(change)} points")
-            lines += [f"        {line}" for line in changed_tests(change)]
-            lines.append(f"        what differed: {changed_conditions(change)}")
-        origins = Counter(grade.origin for grade in grades if grade.origin)
-        kept = [
-            f"{count} of {len(grades)} students keep their verdicts from {text}"
-            for text, count in origins.items()
-        ]
-        return ["changed scores:"] * bool(lines) + lines + kept
+        return f"{number(grade.earned)} of {number(self.points)} points{late}"
 
     def summary(
         self, grades: list[Grade], unassigned: list[tuple[str, str]], out: str, published: Published | None
@@ -154,7 +189,7 @@ class Results:
         if len(concerns) > CONCERNS_PRINTED_MAX:
             lines.append(f"    and {len(concerns) - CONCERNS_PRINTED_MAX} more")
         if published and published.conflicts:
-            lines.append("scores that the roster already had:")
+            lines.append("check before you import:")
             lines += [f"    {each.student.key}: {each.text}" for each in published.conflicts]
         copies = [
             f"    {each.entry.student.key}: {each.entry.copied}" for each in grades if each.entry.copied
@@ -167,6 +202,7 @@ class Results:
                 *lines,
                 f"when all shards are done, replace --shard with --merge and their folders, such as {out}",
             ]
+        lines += [f"no gradebook was written: {published.problem}"] * bool(published.problem)
         files = " and ".join(os.path.join(out, name) for name in published.files)
         return [*lines, f"wrote {files}; the overview is {os.path.join(out, OVERVIEW)}"]
 

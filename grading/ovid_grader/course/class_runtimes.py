@@ -37,4 +37,4 @@ def mark(grades: list[Grade]) -> None:
         usual, *others = versions
         for version in others:
             for key in versions[version]:
-                by_key[key].other_runtimes.append(f"{name} was {version}, but {usual} for other verdicts")
+                by_key[key].warnings.append(f"{name} was {version}, but {usual} for other verdicts")

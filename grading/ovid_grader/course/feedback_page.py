@@ -5,7 +5,16 @@ from __future__ import annotations
 import base64
 import shlex
 
-from ovid_grader.course.class_grades import BUILD_FAILED, GRADED, NO_SUBMISSION, UNDECIDED, UNUSABLE, Grade
+from ovid_grader.course.class_grades import (
+    BUILD_FAILED,
+    GRADED,
+    NO_SUBMISSION,
+    NOT_GRADED,
+    UNDECIDED,
+    UNUSABLE,
+    Grade,
+)
+from ovid_grader.course.class_ledger import Change
 from ovid_grader.course.class_records import Outcome, hash_test
 from ovid_grader.course.deadlines import days
 from ovid_grader.judge import replay_file
@@ -33,6 +42,14 @@ for (const details of document.querySelectorAll("[data-trace]")) {
   }, { once: true });
 }
 """
+# The cause of NOT_GRADED may name a hidden test, so the page does not give it.
+STATES = {
+    NO_SUBMISSION: "No submission was received.",
+    UNUSABLE: "The upload could not be graded.",
+    UNDECIDED: "Your teacher has yet to decide some tests.",
+    NOT_GRADED: "Grading is not finished.",
+    BUILD_FAILED: "The build failed, so no test ran.",
+}
 NO_SCRIPTS = "Traces need JavaScript. Download this page and open it in a browser."
 
 
@@ -41,39 +58,56 @@ def path(grade: Grade) -> str:
     return f"{FOLDER}/{grade.entry.student.key}.html"
 
 
-def render(grade: Grade, lab: str, cases: list[Case]) -> str:
-    """The page."""
+def render(
+    grade: Grade, lab: str, cases: list[Case], scale: tuple[float | None, float], history: list[Change]
+) -> str:
+    """The page. `scale` has the student's value in the gradebook, and the gradebook's maximum."""
     name = grade.entry.student.name
-    body = [tag("h1", name), tag("div", f"Lab {lab}", class_="soft"), *_score(grade, cases), *_upload(grade)]
+    body = [tag("h1", name), tag("div", f"Lab {lab}", class_="soft"), *_score(grade, *scale), *_upload(grade)]
     if grade.status in (GRADED, UNDECIDED):
         body += _tests(grade, cases)
-    return page(f"{name}: {lab}", body, OPEN_TRACE)
+    return page(f"{name}: {lab}", [*body, *_history(history, cases)], OPEN_TRACE)
 
 
-def _score(grade: Grade, cases: list[Case]) -> list[Html]:
-    entry, points = grade.entry, number(sum(case.points for case in cases))
-    if grade.status == NO_SUBMISSION:
-        return [tag("p", "No submission was received.", class_="score")]
-    if grade.status == UNUSABLE:
-        return [tag("p", "The upload could not be graded.", class_="score"), tag("pre", grade.cause)]
-    if grade.status == UNDECIDED:
-        return [tag("p", "Your teacher has yet to decide some tests.", class_="score")]
-    if grade.score is None or grade.raw_score is None:
-        # The cause may name a hidden test.
-        return [tag("p", "Grading is not finished.", class_="score")]
-    parts = [tag("p", f"{number(grade.score)} of {points} points", class_="score")]
+def _score(grade: Grade, value: float | None, maximum: float) -> list[Html]:
+    entry, state = grade.entry, STATES.get(grade.status, "")
+    cause = [tag("pre", grade.cause)] if grade.status in (UNUSABLE, BUILD_FAILED) else []
+    if value is None or grade.score is None:
+        return [tag("p", state, class_="score"), *cause]
+    parts = [tag("p", f"{number(value)} of {number(maximum)} points", class_="score")]
+    if maximum != grade.total:
+        text = f"That is {number(round(grade.score, 2))} of the {number(grade.total)} points of the tests."
+        parts.append(tag("p", text))
     if grade.version:
         parts.append(tag("p", f"Graded by {grade.version}.", class_="soft"))
     if entry.extension:
         parts.append(tag("p", f"Your deadline was extended to {entry.extension:%Y-%m-%d %H:%M}."))
     if entry.days_late:
         text = f"The submission was {days(entry.days_late)} late."
-        if entry.penalty_percent:
+        if entry.penalty_percent and grade.raw_score is not None:
             text += f" It earned {number(grade.raw_score)} points, less a penalty of {number(entry.penalty_percent)} %."
         parts.append(tag("p", text))
-    if grade.status == BUILD_FAILED:
-        parts += [tag("p", "The build failed, so no test ran."), tag("pre", grade.cause)]
-    return parts
+    if entry.adjustment:
+        text = entry.adjustment.describe()
+        parts.append(tag("p", text[0].upper() + text[1:]))
+    return [*parts, tag("p", state), *cause] if state else parts
+
+
+def _history(history: list[Change], cases: list[Case]) -> list[Html]:
+    """An entry's details, and its hidden tests, are only for the teacher."""
+    visible = {case.name for case in cases if not case.is_hidden}
+    shown = [each for each in history if each.old_score != each.standing.score or each.verdicts(visible)]
+    if all(each.old_score is None for each in shown):
+        return []
+    rows = [
+        [
+            each.time(),
+            each.scores(),
+            join(tag("div", line) for line in [*each.causes, *each.verdicts(visible)]),
+        ]
+        for each in reversed(shown)
+    ]
+    return [tag("h2", "History of your score"), table(["When", "Score", "Why"], rows)]
 
 
 def _upload(grade: Grade) -> list[Html]:
@@ -111,7 +145,10 @@ def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
         text = f"{len(won)} of {len(hidden)} passed, for {score} of {points} points."
         parts += [tag("h2", "Hidden tests"), tag("p", text)]
     if passed:
-        rows = [[case.name, str(number(case.points)), f"{outcome.seconds:.1f} s"] for case, outcome in passed]
+        rows = [
+            [case.name, str(number(outcome.score(case))), f"{outcome.seconds:.1f} s"]
+            for case, outcome in passed
+        ]
         parts += [tag("h2", f"Passed tests ({len(passed)})"), table(["Test", "Points", "Time"], rows, (1, 2))]
     return parts
 

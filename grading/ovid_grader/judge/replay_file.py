@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import argparse
 import json
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.lab.lab_model import PROMISES_ONLY
+from ovid_grader.sandbox import detection
 from ovid_master.system.text import plain, printable
 
-FORMAT = 1
+# Only a file that has `needs` has the second format.
+FORMAT, FORMAT_WITH_NEEDS = 1, 2
 SUFFIX = ".replay.json"
 # The options that shape a run, by their destinations.
 OPTIONS: dict[str, tuple[type, ...]] = {
@@ -28,6 +30,16 @@ OPTIONS: dict[str, tuple[type, ...]] = {
     "disk_limit_mib": (int, float),
     "output_limit_mib": (int, float),
 }
+# These shape a run too, but give the submission access. Each has the value with which it does not.
+OPENING: dict[str, object] = {
+    "env": [],
+    "show": [],
+    "allow_ovid": False,
+    "build_network": False,
+    "builder": None,
+    "isolation": None,
+    "relay": detection.AUTO,
+}
 
 
 @dataclass(frozen=True)
@@ -40,10 +52,18 @@ class ReplayFile:
     hash: str
     options: dict[str, object]
     script: str | None  # None for the test's own file
+    needs: list[str] = field(default_factory=list)  # the options of `OPENING` that the run had
 
     def text(self) -> str:
         """The contents of the file."""
-        return json.dumps({"format": FORMAT, **asdict(self)}, indent=1) + "\n"
+        values = {"format": FORMAT_WITH_NEEDS if self.needs else FORMAT, **asdict(self)}
+        if not self.needs:
+            del values["needs"]
+        return json.dumps(values, indent=1) + "\n"
+
+    def missing(self, options: argparse.Namespace) -> list[str]:
+        """The flags of the run that neither the file nor the command line sets."""
+        return [f"--{name.replace('_', '-')}" for name in self.needs if name not in _opening(options)]
 
     def apply(self, options: argparse.Namespace) -> None:
         """Sets the options to those of the run."""
@@ -81,9 +101,14 @@ def other_run(recorded: str) -> str:
     )
 
 
-def options_of(options: argparse.Namespace) -> dict[str, object]:
-    """What a file stores of the options."""
-    return {name: getattr(options, name) for name in OPTIONS if getattr(options, name) is not None}
+def of(lab: str, options: argparse.Namespace) -> ReplayFile:
+    """What the files of all runs with these options share."""
+    values = {name: getattr(options, name) for name in OPTIONS if getattr(options, name) is not None}
+    return ReplayFile(lab, "", None, "", values, None, _opening(options))
+
+
+def _opening(options: argparse.Namespace) -> list[str]:
+    return [name for name, closed in OPENING.items() if getattr(options, name) != closed]
 
 
 def read(path: str) -> ReplayFile:
@@ -91,7 +116,7 @@ def read(path: str) -> ReplayFile:
     try:
         with open(path, "rb") as file:
             values = json.loads(plain(file.read()))
-        if values.pop("format") != FORMAT:
+        if values.pop("format") not in (FORMAT, FORMAT_WITH_NEEDS):
             raise UsageError(f"--replay {path}: the file is from a later version of ovid; upgrade")
         found = ReplayFile(**values)
         is_valid = (
@@ -100,6 +125,7 @@ def read(path: str) -> ReplayFile:
             and found.test == printable(found.test)
             and (found.seed is None or (isinstance(found.seed, int) and found.seed >= 0))
             and all(isinstance(value, OPTIONS[name]) for name, value in found.options.items())
+            and OPENING.keys() >= set(found.needs)
         )
     except OSError as error:
         raise UsageError(f"--replay {path}: {error.strerror}") from error

@@ -1,0 +1,179 @@
+"""Applies the settings that name students to an export, such as extensions. Also the class's time zone."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import time
+import zoneinfo
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import TypeVar
+
+from ovid_grader.commands.class_settings import Setting, Settings
+from ovid_grader.course import adjustments, deadlines
+from ovid_grader.course.adjustments import Adjustment
+from ovid_grader.course.class_entries import Entry, find_student, matching, named
+from ovid_grader.course.class_ledger import Ledger
+from ovid_grader.intake.class_export import Export
+from ovid_grader.intake.students import Student
+from ovid_grader.judge.checks import DECISIONS
+from ovid_grader.lab.cases import UsageError
+
+Value = TypeVar("Value")
+POSIX_ZONE = re.compile(r"(?:[A-Za-z]{3,}|<[\w+-]+>)[+-]?\d.*")
+
+
+def enter_time_zone(settings: Settings, note: Callable[[str], None]) -> None:
+    """Gives this process the class's zone. The first deadline records it, so that no machine moves the deadline."""
+    local = os.environ.get("TZ", "").removeprefix(":")
+    zone = next(iter(settings.named("time_zone")), None)
+    if zone is None and settings.named("deadline"):
+        name = (local or os.path.realpath("/etc/localtime")).rpartition("zoneinfo/")[2]
+        if os.path.isabs(name):  # The file is a copy.
+            name = _as_offset()
+        settings.put("time_zone", [zone := Setting("time_zone", "--time-zone", name)])
+    if zone is None or zone.value is None:
+        return
+    if zone.value != "UTC" and not POSIX_ZONE.fullmatch(zone.value):
+        try:
+            zoneinfo.ZoneInfo(zone.value)
+        except (KeyError, ValueError, OSError) as error:
+            raise UsageError(
+                f"{zone.origin()} {zone.value}: this machine knows no such zone; "
+                "expected a name such as America/New_York, from the package tzdata"
+            ) from error
+    if zone.place and local not in ("", zone.value):
+        note(f"the class's times are in {zone.value}, and not in TZ={local}; --time-zone changes that")
+    os.environ["TZ"] = zone.value
+    time.tzset()
+
+
+@dataclass
+class Rules:
+    """The settings of a class for the students of its export."""
+
+    options: argparse.Namespace
+    settings: Settings
+    export: Export
+    ledger: Ledger
+    note: Callable[[str], None]
+    named_keys: set[str] = field(default_factory=set)  # the students for whom this command has something
+
+    def deadlines(self) -> deadlines.Deadlines:
+        """The deadline, the penalty and all extensions."""
+        options, students = self.options, self.export.students
+        if options.deadline is None:
+            return deadlines.Deadlines()
+        default = deadlines.parse(options.deadline, self.settings.named("deadline")[0].origin())
+        if not any(attempt.submitted_at for student in students for attempt in student.attempts):
+            raise UsageError(
+                f"--deadline: this export ({self.export.system}) has no submission times that ovid can read; "
+                "apply the late penalty in the course's gradebook instead"
+            )
+        rules = deadlines.Deadlines(default, options.late_penalty or 0.0)
+        extensions = {
+            student.key: student.extension
+            for student in students
+            if student.extension and rules.is_extended_by(student.extension)
+        }
+        extensions |= self._listed_extensions()
+        extensions |= self._per_student("extension", _parse_extension)
+        return replace(rules, extensions=self._for_groups(extensions))
+
+    def adjust(self, entries: list[Entry], maximum: float) -> None:
+        """Gives the entries their adjustments. `maximum` is the gradebook's."""
+
+        def parse(setting: Setting, text: str) -> tuple[str, str, Adjustment]:
+            reason = None if setting.place else self.options.reason
+            name, adjustment = adjustments.parse(text, setting.origin(), maximum, reason)
+            return name, adjustment.setting(), adjustment
+
+        found = self._per_student("adjust", parse)
+        for entry in entries:
+            entry.adjustment = found.get(entry.student.key)
+
+    def decisions(self) -> dict[str | None, str]:
+        """The verdicts of `--unsearched` by the students' keys, and under None that for everyone else."""
+        parts = (text.rpartition("=") for text in self.options.unsearched)
+        decisions = {
+            find_student(self.export.students, name, "--unsearched").key if name else None: DECISIONS[word]
+            for name, _, word in parts
+        }
+        self.named_keys.update(filter(None, decisions))
+        return decisions
+
+    def _listed_extensions(self) -> dict[str, datetime]:
+        students, path = self.export.students, self.options.extension_file
+        rows = deadlines.read_extensions(path, lambda name: bool(matching(students, name))) if path else []
+        listed: dict[str, datetime] = {}
+        for place, name, until in rows:
+            if listed.setdefault(find_student(students, name, place).key, until) != until:
+                raise UsageError(f"{place} {name}: an earlier row gives this student another time")
+        return listed
+
+    def _for_groups(self, extensions: dict[str, datetime]) -> dict[str, datetime]:
+        """A member without an extension gets the group's longest."""
+        groups: dict[object, list[Student]] = defaultdict(list)
+        for student in self.export.students:
+            upload = tuple(student.attempts[-1].paths) if student.attempts else ()
+            groups[student.group or upload or student.key].append(student)
+        shared: dict[str, datetime] = {}
+        for members in groups.values():
+            if times := [extensions[each.key] for each in members if each.key in extensions]:
+                shared |= dict.fromkeys((each.key for each in members), max(times, key=datetime.timestamp))
+            if any(each.key in self.named_keys for each in members):
+                self.named_keys.update(each.key for each in members)
+        return shared | extensions
+
+    def _per_student(
+        self, option: str, parse: Callable[[Setting, str], tuple[str, str, Value]]
+    ) -> dict[str, Value]:
+        """Each student's value of an option. A typed one replaces the stored one, under the student's key."""
+        kept: dict[str, tuple[Setting, Value]] = {}
+        for setting in self.settings.named(option):
+            name, text, value = parse(setting, setting.value or "")
+            key = self._key(name, setting)
+            if setting.place and key in kept:
+                raise UsageError(
+                    f"{setting.origin()}: {kept[key][0].place} is for {key} too; remove one of the lines"
+                )
+            if not setting.place:
+                self.named_keys.add(key)
+            kept[key] = setting if setting.place else replace(setting, value=f"{key}={text}"), value
+        for setting in (each for each in self.settings.unset if each.name == option and each.value):
+            name = setting.value or ""
+            key = name if name in kept else find_student(self.export.students, name, "--unset").key
+            if kept.pop(key, None) is None:
+                raise UsageError(f"--unset {option}={name}: the settings have no {setting.flag} for {key}")
+            self.named_keys.add(key)
+        self.settings.put(option, [setting for setting, _ in kept.values()])
+        return {key: value for key, (_, value) in kept.items()}
+
+    def _key(self, name: str, setting: Setting) -> str:
+        students = self.export.students
+        # The key `s1` of a student who has left must not select `s10`.
+        if setting.place and self.ledger.standing(name) and not named(students, name):
+            self.note(f"{setting.origin()} applies to nobody, because {name} is no longer in the export")
+            return name
+        return find_student(students, name, setting.origin()).key
+
+
+def _parse_extension(setting: Setting, text: str) -> tuple[str, str, datetime]:
+    name, _, due = text.rpartition("=")
+    if not name:
+        raise UsageError(f"{setting.origin()} {text}: expected NAME=TIME")
+    return name, due, deadlines.parse(due, setting.origin())
+
+
+def _as_offset() -> str:
+    """The local zone without its name, which only one without daylight saving time can do."""
+    if time.daylight:
+        raise UsageError(
+            "--deadline: this machine's time zone has no name; add --time-zone, such as Europe/Paris"
+        )
+    minutes = abs(time.timezone) // 60
+    return f"UTC{'+' if time.timezone > 0 else '-'}{minutes // 60}:{minutes % 60:02}" if minutes else "UTC"

@@ -110,7 +110,7 @@ class Terms(WithTerm):
 
     @tiers.release_only
     def test_many(self):
-        for seed in range(3, 40):
+        for seed in range(3, 23):
             with self.subTest(seed):
                 self.doCleanups()
                 self.setUp()

@@ -9,6 +9,7 @@ tells a rerun what to grade again. Points are not stored, so changing them needs
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import json
 import os
@@ -223,7 +224,13 @@ def hash_values(*values: object) -> str:
 
 def hash_test(case: Case) -> str:
     """A hash of everything in a test that its verdict depends on."""
-    return hash_values(case.script, case.expected, getattr(case, "below", None))
+    return _hash_test(case.script, case.expected, json.dumps(getattr(case, "below", None)))
+
+
+@functools.cache
+def _hash_test(script: str, expected: str, below: str) -> str:
+    """Every verdict of every student is compared with it."""
+    return hash_values(script, expected, json.loads(below))
 
 
 def hash_files(paths: Iterable[str]) -> str:

@@ -292,18 +292,21 @@ class EarlierVersions(WithSuiteLab):
         )
         uploads = {"bob/clock.py": HALF_CLOCK}
         self.assertEqual(self.grade_class(uploads), {"bob": "0"})
+        code = self.record("bob")["setup"]["code"]
+        for path in (*self.folder.glob("*/records/bob.json"), *self.folder.glob("*/ledger.jsonl")):
+            path.write_text(path.read_text().replace(code, "earlier"))
         stored = self.record("bob")
         self.make(OWN_RUNNER)
-        self.assertEqual(self.grade_class(uploads, "--keep-verdicts"), {"bob": "0"})
+        self.assertEqual(self.grade_class(uploads), {"bob": "0"})
         self.assertEqual(self.record("bob"), stored)
-        self.assertEqual(self.grade_class(uploads), {"bob": "1"})
+        self.assertEqual(self.grade_class(uploads, "--regrade"), {"bob": "1"})
         for text in (
             "bob: from 0 to 1 points",
             "system: wrong → no longer a test",
             f"{LATER}: not run → correct",
         ):
             self.assertIn(text, self.said)
-        self.assertEqual(self.grade_class(uploads, "--keep-verdicts"), {"bob": "1"})
+        self.assertEqual(self.grade_class(uploads), {"bob": "1"})
 
     def test_a_copy_of_the_whole_lab_runs_nothing(self):
         self.make({**OWN_RUNNER, "README.md": "", "run_tests.py": "while True: pass"})

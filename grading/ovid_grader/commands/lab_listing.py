@@ -20,8 +20,6 @@ from pathlib import Path
 from ovid_grader.commands import hidden_paths
 from ovid_grader.commands import options as command_line
 from ovid_grader.commands.listing_cache import ListingCache
-from ovid_grader.course.class_records import FOLDER as RECORDS
-from ovid_grader.course.class_records import Records
 from ovid_grader.intake import class_export, given_submission, scripts, uploads
 from ovid_grader.judge import runtimes
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
@@ -57,11 +55,9 @@ REMEDY = 'Check them with --list. To be sure, add solution/ to the lab, or list 
 
 
 def find(lab: SystemLab, options: argparse.Namespace, progress: Progress) -> Listing | None:
-    """The lab's tests, or None if those of earlier versions must count, or if no run reports any."""
+    """The lab's tests, or None if no run reports any."""
     if options.listing:
         return Listing.from_text(Path(options.listing).read_text(encoding="utf-8"))
-    if _keeps_earlier_verdicts(lab, options):
-        return None
     own_program.offer()
     sandboxes = Sandboxes()
     with contextlib.ExitStack() as stack:
@@ -87,15 +83,6 @@ def find(lab: SystemLab, options: argparse.Namespace, progress: Progress) -> Lis
         lines = "\n    ".join(map(printable, search.troubles[origin].splitlines()[-LINES_MAX:]))
         lab.notes.append(f"a run with {origin} could not list the tests:\n    {lines}")
     return listing
-
-
-def _keeps_earlier_verdicts(lab: SystemLab, options: argparse.Namespace) -> bool:
-    for folder in options.merge or [options.out] * bool(options.out and options.keep_verdicts):
-        records = Records(folder, lab.name())
-        stored = (records.load(path.stem) for path in Path(folder, RECORDS).glob("*.json"))
-        if any(record and record.predates_listing() for record in stored):
-            return True
-    return False
 
 
 @dataclass

@@ -98,10 +98,13 @@ class Guard:
         lines += _shortened([line for pair in scored if (line := self._difference(*pair))])
         if lines:
             raise _stop(
-                f"{options.out} has scores, but no settings, and this command lacks some that they were made with",
+                f"{options.out} has scores, but no settings, and this command does not reproduce them",
                 lines,
                 "Run the class's whole command once, with its -k, roster, groups, deadline, penalty, extensions and "
-                "other options; the folder then keeps them. If these changes are what you want, add --accept-changes.",
+                "other options; the folder then keeps them. "
+                + "This version may also find other tests in the lab than the one that made the scores. "
+                * self.derives_tests
+                + "If these changes are what you want, add --accept-changes.",
             )
 
     def _difference(self, entry: Entry, old: Standing) -> str:

@@ -21,6 +21,7 @@ from ovid_grader.judge import replay_file
 from ovid_grader.judge.checks import NOT_RUN, WRONG
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.lab_model import is_generated
+from ovid_grader.lab.suite_listing import OVERALL
 from ovid_grader.report.html_page import Html, join, page, table, tag
 from ovid_grader.report.reports import clean, number
 
@@ -121,6 +122,7 @@ def _upload(grade: Grade) -> list[Html]:
 
 def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
     visible = [(case, grade.outcomes[case.name]) for case in cases if not case.is_hidden]
+    visible = [pair for pair in visible if not _is_blank(*pair)]
     hidden = [case for case in cases if case.is_hidden]
     failed = [pair for pair in visible if pair[1].verdict == WRONG]
     others = [pair for pair in visible if pair[1].verdict != WRONG]
@@ -151,6 +153,12 @@ def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
         ]
         parts += [tag("h2", f"Passed tests ({len(passed)})"), table(["Test", "Points", "Time"], rows, (1, 2))]
     return parts
+
+
+def _is_blank(case: Case, outcome: Outcome) -> bool:
+    """Whether it is the overall result of a script, and adds nothing to the other tests."""
+    has_news = case.points or outcome.score(case) or outcome.explanation or not outcome.is_correct
+    return case.name == OVERALL and not has_news
 
 
 def _explained(case: Case, outcome: Outcome, is_open: bool) -> Html:

@@ -76,6 +76,16 @@ class Descriptions(unittest.TestCase):
 
 
 class OwnLabs(unittest.TestCase):
+    def test_a_path_does_not_select_the_included_lab_of_that_name(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            own = Path(folder, "raft").resolve()
+            own.mkdir()
+            (own / "lab.json").write_text("{}")
+            self.addCleanup(os.chdir, os.getcwd())
+            os.chdir(folder)
+            found = [labs.folder_of(name) for name in ("./raft", "raft/", "raft")]
+        self.assertEqual(found, [own, own, (labs.FOLDER / "raft").resolve()])
+
     """The folders in labs/."""
 
     def test_their_scripts_and_outputs_have_no_mistakes(self) -> None:

@@ -109,7 +109,8 @@ def folder_of(name: str) -> Path | None:
     """The folder of a lab that is given by its name or by its folder; None for the chat room."""
     if name == CHATROOM.name:
         return None
-    for folder in (FOLDER / name, Path(name)):
+    is_path = "/" in name and Path(name).is_dir()
+    for folder in [Path(name)] if is_path else [FOLDER / name, Path(name)]:
         if is_system(folder):
             raise LabMistake(f"the lab {name} has no scripts for the master; use `ovid grade` or `ovid test`")
         if (folder / lab_file.FILE).is_file():

@@ -32,14 +32,37 @@ class Regrades(WithSettings):
         self.begin()
         page = self.page("s2")
         self.upload("s2", "03-02", "alive get")
-        said = self.grade("--student", "s1", "--late-penalty", 20, status=1)
+        self.settings.write_text(self.settings.read_text().replace("penalty 10", "penalty 20"))
+        said = self.grade("--student", "s1", status=1)
         self.assertEqual((self.scores(), self.page("s2")), ({**FIRST, "s1": 80}, page))
         self.assertRegex(said, "s5: the score is outdated.*from 80 to 60 points: a late penalty of 40 %")
         self.grade("-k", "get", status=1)
-        self.assertEqual(self.scores()["s2"], 50)
+        self.assertEqual(self.scores(), {**FIRST, "s1": 80})
         self.assertIn(
             "s2: from 50 to 80 points: a new upload; a late penalty of 20 % instead of 0 %", self.grade()
         )
+
+    def test_a_regrade_refuses_what_would_change_the_whole_class(self):
+        self.begin()
+        roster = Path("roster.csv").read_text()
+        Path("other.csv").write_text(roster.replace("Pts: 100", "Pts: 20"))
+        Path("fewer.csv").write_text(roster.replace("Student,6,s6,\n", ""))
+        for scope in (["--student", "s1"], ["-k", "get"]):
+            for words, cause in (
+                (["--show-hidden"], "--show-hidden is a setting of the whole class"),
+                (["--late-penalty=0"], "--late-penalty is"),
+                (["--unset=deadline"], "--deadline is"),
+                (["--roster=other.csv"], "maximum is no longer 100"),
+                (["--roster=fewer.csv", "--unset=groups"], "s6 is not in this export"),
+            ):
+                self.assertIn(cause, self.refused(*scope, *words))
+
+    def test_partners_with_different_scores_for_one_upload_are_named(self):
+        self.begin("--extension=s6=2027-03-02")
+        self.override("s5", "alive")
+        said = self.grade("--extension=s5=2027-03-04")
+        for name in ("extensions", "overrides"):
+            self.assertIn(f"s6: s5, s6 share an upload, but have different {name}", said)
 
     def test_an_extension_covers_the_group(self):
         self.begin()
@@ -57,6 +80,7 @@ class Regrades(WithSettings):
         for _ in range(2):
             self.assertIn("s2: overrides/s2 is older than the upload", self.grade())
             self.assertEqual(self.scores(), FIRST)
+            (self.out / "overrides/s2/.DS_Store").write_text("")
         shutil.rmtree(self.out / "overrides/s2")
         self.assertIn("s2: from 50 to 60 points: the upload counts again", self.grade())
         self.override("s2", "get")
@@ -143,6 +167,7 @@ class Adjustments(WithSettings):
         self.assertEqual([self.scores()[key] for key in ("s1", "s2")], [0.5, 7.25])
         self.assertIn("has removed the adjustment", self.grade("--unset", "adjust=s2"))
         self.assertEqual(self.scores()["s2"], 10)
+        self.assertNotIn("ruling", self.page("s2"))
 
     def test_a_score_by_hand_settles_an_unusable_upload(self):
         Path("export/Lab_s6_attempt_2027-03-01-09-00-00_lab.zip").write_text("damaged")
@@ -191,7 +216,8 @@ class Upgrades(WithSettings):
 class Release060(WithTerm):
     """`released/0.6.0` has what that version wrote for the usual uploads, groups and rules, with the extension of s1.
 
-    Its `plain` folder is from a command without the roster and the groups. The records have no traces.
+    Its `plain` folder is from a command without the roster and the groups. `exceptions` also has an extension
+    for s5, and an override for s2.
     """
 
     OWN = (*RULES, "--extension", "s1=2027-03-02", "--real-time")
@@ -211,16 +237,27 @@ class Release060(WithTerm):
             ([*self.FIRST[6:], "--groups", "groups.csv"], "graded with --roster"),
             (["--real-time"], "verdicts are from --real-time"),
         ):
-            for more in ([], ["--student", "s3"], ["--regrade"], ["--dry-run"]):
+            for more in ([], ["--student", "s3"], ["--regrade"], ["--dry-run"], ["--shard=1/6"]):
                 with self.subTest(left_out=left_out, more=more):
                     words = [word for word in whole if word not in left_out]
                     self.assertRegex(self.refused(*words, *more), f"(?s){cause}")
         self.assertIn("s2 would go from 50 to 100", self.refused(*whole, "-k", "alive", "--student", "s4"))
+        self.assertIn("s5 would go from 80 to 100", self.refused(*whole, "--deadline=2027-04-01"))
         self.assertNotIn("changed scores", self.grade(*whole))
         self.assertEqual((self.ran, self.scores()), ([], stored))
         self.assertRegex(self.page("s2"), "(?s)History.*from 0 to 1 points.*points of the tests alone")
         self.grade("--student", "s1")
         self.assertEqual(self.scores(), stored)
+
+    def test_a_partners_extension_and_an_older_override_count_as_they_did(self):
+        self.restore("exceptions")
+        stored = self.scores()
+        self.assertEqual(stored, {**FIRST, "s1": 100, "s2": 100, "s5": 100})
+        self.upload("s2", "03-05", "alive")
+        said = self.grade(*self.FIRST, "--groups", "groups.csv", *self.OWN, "--extension=s5=2027-03-04")
+        for text in (said, self.grade()):
+            self.assertRegex(text, "(?s)s2 is older than the upload.*s6: s5, s6 share an upload")
+        self.assertEqual((self.ran, self.scores()), ([], stored))
 
     def test_a_gradebook_with_only_scores_shows_its_penalties(self):
         self.restore("plain")

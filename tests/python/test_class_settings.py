@@ -7,6 +7,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
+from class_support import write_files, zip_of
 from grading_support import write_tests
 from term_support import RULES, WithTerm
 
@@ -99,9 +100,17 @@ class Remembering(WithSettings):
         self.grade(*self.FIRST[:6], *RULES, "--extension", "s1=2027-03-09")
         next(Path("export").glob("Lab_s1_*")).unlink()
         self.upload("s10", "03-02", "alive get")
-        self.assertIn("s1: from 2 points to not in the export", said := self.grade())
-        self.assertIn("applies to nobody", said)
+        self.assertIn("s1: from 2 points to not in the export", said := self.grade(status=1))
+        self.assertRegex(said, r"needs attention:\n.*txt:\d+: --extension s1: belongs to no student")
         self.assertEqual(self.scores()["s10"], 1.8)
+        self.grade("--unset", "extension=s1")
+
+    def test_a_setting_stays_with_a_student_whose_key_changes(self):
+        shutil.rmtree("export")
+        write_files("export", {"oldname_11_901_lab.zip": zip_of({"process": b"#!/bin/sh\n# alive\n"})})
+        self.grade(*self.FIRST[:6], "--adjust=oldname=0", "--reason=copied")
+        Path("export/oldname_11_901_lab.zip").rename("export/newname_11_901_lab.zip")
+        self.assertIn("newname-11: from no score to 0 points: the teacher has set", self.grade())
 
     def test_two_commands_do_not_share_a_folder(self):
         self.begin()
@@ -138,7 +147,7 @@ class Editing(WithSettings):
             ("--student s1", "give it on the command line"),
             ("\u2013seed 1", "en dash"),
             ("--sheet \u201cGrades\u201d", "quotation mark"),
-            ("--extension zoe=2027-03-04", "no student"),
+            ("--extension s1", "expected NAME=TIME"),
             ("--adjust s1=90", "give the reason"),
         ):
             with self.subTest(line):
@@ -159,7 +168,7 @@ class Selection(WithSettings):
     def test_k_adds_tests_to_the_class_and_never_takes_any_away(self):
         write_tests(self.tests, ["fifo"])
         self.assertIn("only 1 of the lab's 3 tests count", self.begin("-k", "alive"))
-        self.assertIn("has no --student", self.refused("-k", "get", "--student", "s1"))
+        self.assertIn("would add the test get", self.refused("-k", "get", "--student", "s1"))
         self.grade("-k", "get")
         self.assertEqual((self.ran, self.scores()), ([["get"]] * 5, FIRST))
         self.assertIn("1 of the class's 2 tests again", self.grade("-k", "al*"))
@@ -172,12 +181,15 @@ class Selection(WithSettings):
 
     def test_the_options_of_one_regrade_stay_with_it(self):
         self.begin()
+        shutil.copytree(self.out, "shard")
         self.assertIn("apply only to this regrade", self.grade("--student", "s3", "--limit", 9))
         self.assertNotIn("--limit", self.settings.read_text())
         self.assertIn(
             "1 of 6 students keep their verdicts from a run with the options --limit 9", self.grade()
         )
         self.assertEqual((self.ran, self.scores()), ([], {**FIRST, "s3": 0}))
+        self.grade("--merge", "shard")
+        self.assertEqual(self.scores()["s3"], 0)
         self.grade("--regrade")
         self.assertEqual((len(self.ran), self.scores()), (1, FIRST))
 

@@ -16,15 +16,12 @@ from ovid_grader.course.class_audit import Audit
 from ovid_grader.course.class_entries import Entry
 from ovid_grader.course.class_grades import NOT_GRADED, Grade, grade_of
 from ovid_grader.course.class_ledger import Standing
+from ovid_grader.course.class_listing import shortened
 from ovid_grader.course.class_records import Record
-from ovid_grader.course.earlier_results import EarlierResults
+from ovid_grader.course.earlier_results import ROUNDING, EarlierResults
 from ovid_grader.intake.students import Student
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.report.reports import number
-
-STUDENTS_SHOWN_MAX = 10
-# A gradebook has two decimals.
-ROUNDING = 0.0051
 
 
 @dataclass
@@ -95,7 +92,7 @@ class Guard:
         missing = [words for flag, words in usual.items() if flag not in own]
         if missing and scored and not options.keep_verdicts:
             lines.append(f"its verdicts are from {' '.join(missing)}")
-        lines += _shortened([line for pair in scored if (line := self._difference(*pair))])
+        lines += shortened([line for pair in scored if (line := self._difference(*pair))])
         if lines:
             raise _stop(
                 f"{options.out} has scores, but no settings, and this command does not reproduce them",
@@ -119,7 +116,8 @@ class Guard:
         has_rules = self.options.deadline is not None and self.options.late_penalty is not None
         is_same_scale = (old.total, old.maximum) == (grade.total, self.audit.results.maximum)
         # A forgotten extension would lower the score. The time of a replaced upload is unknown.
-        is_explained = entry.penalty_percent < old.penalty_percent or entry.upload_hash != old.upload_hash
+        is_extended = entry.extension is not None and entry.penalty_percent < old.penalty_percent
+        is_explained = is_extended or entry.upload_hash != old.upload_hash
         if has_rules and is_same_scale and score is not None and is_explained:
             return ""
         new = grade.problem() if score is None else number(score)
@@ -149,7 +147,7 @@ class Guard:
         if lines:
             raise _stop(
                 f"another version of ovid made the scores in {self.options.out}, and the lab differs from then",
-                _shortened(lines),
+                shortened(lines),
                 "If you have edited the lab yourself, add --accept-changes. Otherwise, --regrade --dry-run shows "
                 "the scores of this version, and --regrade accepts them.",
             )
@@ -159,11 +157,6 @@ def _stop(problem: str, lines: list[str], remedy: str) -> UsageError:
     return UsageError(
         "\n".join([f"nothing was changed, because {problem}:", *(f"    {it}" for it in lines), remedy])
     )
-
-
-def _shortened(lines: list[str]) -> list[str]:
-    more = len(lines) - STUDENTS_SHOWN_MAX
-    return lines[:STUDENTS_SHOWN_MAX] + [f"and {more} more"] * (more > 0)
 
 
 def _is_near(old: Standing, score: float | None) -> bool:

@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 
 from ovid_grader.course import class_changes
 from ovid_grader.course.class_entries import Entry
-from ovid_grader.course.class_grades import NOT_GRADED, Grade
 from ovid_grader.course.class_queue import Task
 from ovid_grader.course.class_records import Outcome, Record, Setup
 from ovid_grader.course.class_verdicts import Verdicts
@@ -43,13 +42,6 @@ class Plan:
         is_regrade = (options.regrade or self.students or self.tests) and not options.shard
         return ([], tasks) if options.dry_run and not is_regrade else (tasks, [])
 
-    def may_change(self, named: set[str], grade: Grade) -> bool:
-        """Whether the command may publish this grade. `named` are the students for whom it has a setting."""
-        if self.students:
-            return grade.entry.student.key in self.students | named
-        # The student needs more tests than these.
-        return not (self.tests and grade.status == NOT_GRADED)
-
     def base(self, entry: Entry) -> Record:
         """The student's stored outcomes, in a record that is ready for new ones."""
         stored = self._stored(entry)
@@ -59,7 +51,10 @@ class Plan:
 
     def describe(self, tasks: list[Task], entries: list[Entry]) -> list[str]:
         """Says how much is done already, and why stored verdicts are replaced."""
-        if self.students or self.tests or self.options.merge:
+        if self.tests:
+            count = len(self.verdicts.cases)
+            return [f"-k grades {len(self.tests)} of the class's {count} tests again; the others still count"]
+        if self.students or self.options.merge:
             return []
         count, setup = len(_by_upload(entries)), self.verdicts.setup
         lines = [f"{count - len(tasks)} of {count} submissions are already graded"] * (len(tasks) < count)

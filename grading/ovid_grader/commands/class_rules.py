@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
+import shlex
 import time
 import zoneinfo
 from collections import defaultdict
@@ -16,8 +17,8 @@ from typing import TypeVar
 from ovid_grader.commands.class_settings import Setting, Settings
 from ovid_grader.course import adjustments, deadlines
 from ovid_grader.course.adjustments import Adjustment
-from ovid_grader.course.class_entries import Entry, find_student, matching, named
-from ovid_grader.course.class_ledger import Ledger
+from ovid_grader.course.class_entries import Entry, find_student, matching, named, stable_name
+from ovid_grader.course.class_ledger import Standing
 from ovid_grader.intake.class_export import Export
 from ovid_grader.intake.students import Student
 from ovid_grader.judge.checks import DECISIONS
@@ -59,8 +60,10 @@ class Rules:
     options: argparse.Namespace
     settings: Settings
     export: Export
-    ledger: Ledger
-    note: Callable[[str], None]
+    earlier: dict[str, Standing]  # in the gradebook of ovid 0.6.0, until the class has settings
+    unassigned: list[tuple[str, str]] = field(
+        default_factory=list
+    )  # the settings that apply to nobody, and why
     named_keys: set[str] = field(default_factory=set)  # the students for whom this command has something
 
     def deadlines(self) -> deadlines.Deadlines:
@@ -81,6 +84,7 @@ class Rules:
             if student.extension and rules.is_extended_by(student.extension)
         }
         extensions |= self._listed_extensions()
+        # One that equals the deadline takes a student out of the group's.
         extensions |= self._per_student("extension", _parse_extension)
         return replace(rules, extensions=self._for_groups(extensions))
 
@@ -125,41 +129,53 @@ class Rules:
         for members in groups.values():
             if times := [extensions[each.key] for each in members if each.key in extensions]:
                 shared |= dict.fromkeys((each.key for each in members), max(times, key=datetime.timestamp))
+            for student in self._left_out(members, extensions):
+                del shared[student.key]
+                line = f"{stable_name(self.export.students, student)}={self.options.deadline}"
+                self.settings.current.append(Setting("extension", "--extension", line))
             if any(each.key in self.named_keys for each in members):
                 self.named_keys.update(each.key for each in members)
         return shared | extensions
 
+    def _left_out(self, members: list[Student], extensions: dict[str, datetime]) -> list[Student]:
+        """The members whom a partner's extension did not cover under ovid 0.6.0. Their grades stay as they were."""
+        penalties = {it.key: self.earlier[it.key].penalty_percent for it in members if it.key in self.earlier}
+        lowest = min((penalties[key] for key in penalties.keys() & extensions), default=100)
+        return [it for it in members if it.key not in extensions and penalties.get(it.key, 0) > lowest]
+
     def _per_student(
         self, option: str, parse: Callable[[Setting, str], tuple[str, str, Value]]
     ) -> dict[str, Value]:
-        """Each student's value of an option. A typed one replaces the stored one, under the student's key."""
+        """Each student's value of an option. A typed one replaces the stored one."""
+        students = self.export.students
         kept: dict[str, tuple[Setting, Value]] = {}
         for setting in self.settings.named(option):
             name, text, value = parse(setting, setting.value or "")
-            key = self._key(name, setting)
-            if setting.place and key in kept:
+            if not setting.place:
+                student = find_student(students, name, setting.flag)
+                new = replace(setting, value=f"{stable_name(students, student)}={text}")
+                kept[student.key] = new, value
+                if new not in self.settings.stored:
+                    self.named_keys.add(student.key)
+                continue
+            # A part of a name is not enough here: the `s1` who has left must not become `s10`.
+            key = find_student(students, name, setting.origin()).key if named(students, name) else name
+            if key in kept:
                 raise UsageError(
                     f"{setting.origin()}: {kept[key][0].place} is for {key} too; remove one of the lines"
                 )
-            if not setting.place:
-                self.named_keys.add(key)
-            kept[key] = setting if setting.place else replace(setting, value=f"{key}={text}"), value
+            kept[key] = setting, value
         for setting in (each for each in self.settings.unset if each.name == option and each.value):
             name = setting.value or ""
-            key = name if name in kept else find_student(self.export.students, name, "--unset").key
+            key = name if name in kept else find_student(students, name, "--unset").key
             if kept.pop(key, None) is None:
                 raise UsageError(f"--unset {option}={name}: the settings have no {setting.flag} for {key}")
             self.named_keys.add(key)
+        for name in sorted(kept.keys() - {student.key for student in students}):
+            remedy = f"use a student's id or whole name, or pass --unset {shlex.quote(f'{option}={name}')}"
+            self.unassigned.append((f"{kept[name][0].origin()} {name}", remedy))
         self.settings.put(option, [setting for setting, _ in kept.values()])
         return {key: value for key, (_, value) in kept.items()}
-
-    def _key(self, name: str, setting: Setting) -> str:
-        students = self.export.students
-        # The key `s1` of a student who has left must not select `s10`.
-        if setting.place and self.ledger.standing(name) and not named(students, name):
-            self.note(f"{setting.origin()} applies to nobody, because {name} is no longer in the export")
-            return name
-        return find_student(students, name, setting.origin()).key
 
 
 def _parse_extension(setting: Setting, text: str) -> tuple[str, str, datetime]:

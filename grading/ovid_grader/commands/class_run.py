@@ -8,21 +8,21 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import functools
 import os
 import signal
 import time
 from dataclasses import replace
+from typing import TypeVar
 
-from ovid_grader.commands import class_copies, class_rules, class_setup, lab_choice
+from ovid_grader.commands import class_copies, class_rules, class_scope, class_setup, lab_choice
 from ovid_grader.commands.class_guard import Guard
 from ovid_grader.commands.class_machine import Machine
 from ovid_grader.commands.class_plan import Plan, with_partners
 from ovid_grader.commands.class_rules import Rules
 from ovid_grader.commands.class_settings import Settings
-from ovid_grader.course import class_listing, class_merge, class_queue, filled_roster
+from ovid_grader.course import class_listing, class_merge, class_queue, earlier_results, filled_roster
 from ovid_grader.course.class_audit import Audit
-from ovid_grader.course.class_entries import Entry, Intake, find_student
+from ovid_grader.course.class_entries import Entry, Intake, find_student, warn_of_unequal_partners
 from ovid_grader.course.class_graders import Graders
 from ovid_grader.course.class_grades import Grade
 from ovid_grader.course.class_ledger import Ledger
@@ -31,17 +31,19 @@ from ovid_grader.course.class_queue import Task
 from ovid_grader.course.class_records import LISTED, Record, Records
 from ovid_grader.course.class_results import Published, Results
 from ovid_grader.course.class_verdicts import Verdicts
+from ovid_grader.course.earlier_results import EarlierResults
 from ovid_grader.course.overrides import Overrides
 from ovid_grader.intake import class_export, given_submission, uploads
 from ovid_grader.intake.class_export import Export
 from ovid_grader.judge import replay_file
 from ovid_grader.lab import suite_listing
-from ovid_grader.lab.cases import Case, UsageError, select
+from ovid_grader.lab.cases import Case
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.report.progress import Progress
 from ovid_grader.sandbox.work_folder import WorkFolder
 
+Item = TypeVar("Item")
 ALL_GRADED, SOME_OPEN = 0, 1
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -66,7 +68,7 @@ class ClassRun:
         name = lab.name() + (f"-{lab.part}" if lab.part else "")
         self.results = Results(os.path.abspath(options.out or os.devnull), name, cases)
         self.machine = Machine(options, lab, progress.note)
-        self.tests = self._regraded_tests()
+        self.scope = class_scope.of(self.settings, cases, bool(options.student))
         self.verdicts = self._verdicts(Records(self.results.folder, name))
         self._held = contextlib.ExitStack()
 
@@ -85,35 +87,10 @@ class ClassRun:
         finally:
             self.progress.end()
 
-    def _regraded_tests(self) -> set[str]:
-        """The tests of -k, if the class has others too. Those that it did not have count from now on."""
-        settings = self.settings
-        typed = [each.value or "" for each in settings.typed if each.name == "pattern"]
-        named = {case.name for case in select(self.cases, typed)} if typed else set()
-        kept = [each for each in settings.named("pattern") if each.place]
-        if kept:
-            added = named - {case.name for case in select(self.cases, [each.value or "" for each in kept])}
-            if added and self.options.student:
-                raise UsageError(
-                    f"-k selects {min(added)}, which does not count in this class; "
-                    "add it for everyone, with a command that has no --student"
-                )
-            if not added:
-                settings.put("pattern", kept)
-        if len(named) == len(self.cases):
-            return set()
-        if named:
-            self.progress.note(
-                f"-k grades {len(named)} of the class's {len(self.cases)} tests again; the others still count"
-            )
-        return named
-
     def _verdicts(self, records: Records) -> Verdicts:
-        setup, typed = (
-            class_setup.of(self.parser, self.options, self.lab),
-            class_setup.for_verdicts(self.settings),
-        )
-        if self.tests or self.options.student:
+        setup = class_setup.of(self.parser, self.options, self.lab)
+        typed = class_setup.for_verdicts(self.settings)
+        if self.scope.option:
             class_setup.keep_from_settings(self.settings, records)
         own = class_setup.for_verdicts(self.settings)
         if typed != own:
@@ -127,25 +104,23 @@ class ClassRun:
         )
 
     def _run(self, work: str) -> int:
-        options = self.options
+        options, scope = self.options, self.scope
         self._lock()
         self.verdicts.records.check()
         class_rules.enter_time_zone(self.settings, self.progress.note)
         export = self._read_export(work)
         ledger = Ledger(options.out and self.results.folder)
-        rules = Rules(options, self.settings, export, ledger, self.progress.note)
-        intake = Intake(
-            Overrides(options.out and self.results.folder),
-            work,
-            given_submission.markers(self.lab),
-            rules.deadlines(),
-            self.verdicts.records,
-            class_copies.solutions_of(self.lab),
-        )
-        intake.overrides.check(export.students)
+        # Each shard checks a whole class of an earlier version, because the first one records the settings.
+        is_earlier = not self.settings.exists and bool(self.verdicts.records.keys())
+        earlier = earlier_results.read(self.results, export.students) if is_earlier else EarlierResults()
+        rules = Rules(options, self.settings, export, earlier.standings)
+        overrides = Overrides(options.out and self.results.folder, earlier.override_times)
+        markers, solutions = given_submission.markers(self.lab), class_copies.solutions_of(self.lab)
+        intake = Intake(overrides, work, markers, rules.deadlines(), self.verdicts.records, solutions)
+        overrides.check(export.students)
         chosen = {find_student(export.students, name, "--student").key for name in options.student}
         decisions = rules.decisions()
-        entries = self._entries(export, intake)
+        entries = self._entries(export.students if is_earlier else self._of_shard(export.students), intake)
         if options.dry_run:
             self._list(export, entries, intake)
             if options.unpack:
@@ -156,12 +131,24 @@ class ClassRun:
             is_unscaled = not target.is_new and not target.column.maximum
             self.progress.note(f"{'warning: ' * is_unscaled}{options.roster}: {target.describe()}")
         rules.adjust(entries, self.results.maximum)
+        export = replace(export, unassigned=export.unassigned + rules.unassigned)
         audit = Audit(ledger, self.verdicts, self.results)
-        Guard(options, audit, entries, self.lab.traits.needs_ovid).check(
-            export.students, self.settings.exists
+        guard = Guard(options, audit, entries, self.lab.traits.needs_ovid)
+        guard.check(export.students, self.settings.exists)
+        entries = self._of_shard(entries) if is_earlier else entries
+        scope.students, scope.named = with_partners(chosen, entries), rules.named_keys
+        scope.check_ledger(ledger, export.students, self.results)
+        publisher = Publisher(
+            audit, export, entries, scope.may_change, not (options.dry_run or options.shard)
         )
+        return self._grade_and_publish(publisher, intake, decisions)
+
+    def _grade_and_publish(
+        self, publisher: Publisher, intake: Intake, decisions: dict[str | None, str]
+    ) -> int:
+        options, export, entries = self.options, publisher.export, publisher.entries
         choices = class_merge.choose(entries, self.verdicts, options.merge, options.accept_weaker)
-        plan = Plan(options, self.verdicts, with_partners(chosen, entries), self.tests, self.machine.has)
+        plan = Plan(options, self.verdicts, self.scope.students, self.scope.tests, self.machine.has)
         tasks, postponed = plan.tasks(entries)
         jobs = self.machine.check(self.cases) if tasks else 0
 
@@ -169,8 +156,6 @@ class ClassRun:
         class_merge.take(choices, self.verdicts)
         for line in plan.describe(tasks + postponed, entries):
             self.progress.say(line)
-        may_change = functools.partial(plan.may_change, rules.named_keys)
-        publisher = Publisher(audit, export, entries, may_change, not (options.dry_run or options.shard))
         try:
             if tasks and publisher.writes:
                 # If this process is killed, no score of an outdated upload or test must remain.
@@ -236,13 +221,16 @@ class ClassRun:
             self.progress.note(f"warning: {class_export.COMMIT_TIMES}")
         return export
 
-    def _entries(self, export: Export, intake: Intake) -> list[Entry]:
+    def _of_shard(self, items: list[Item]) -> list[Item]:
         index, count = self.options.shard or (1, 1)
-        students = export.students[index - 1 :: count]
+        return items[index - 1 :: count]
+
+    def _entries(self, students: list[class_export.Student], intake: Intake) -> list[Entry]:
         entries: list[Entry] = []
         for student in students:
             self.progress.show(f"unpacking {len(entries) + 1} of {len(students)} submissions")
             entries.append(intake.entry(student))
+        warn_of_unequal_partners(entries)
         return entries
 
     def _list(self, export: Export, entries: list[Entry], intake: Intake) -> None:

@@ -8,13 +8,12 @@ from dataclasses import replace
 
 from ovid_grader.commands import options as command_line
 from ovid_grader.commands.call import Call
+from ovid_grader.commands.class_settings import RIVALS
 from ovid_grader.judge import replay_file
 from ovid_grader.judge.run import Result
 from ovid_grader.lab import lab_model
 from ovid_grader.lab.cases import Case, UsageError, select
 from ovid_grader.report.failed_tests import OPTIONS, Conditions, FailedTests, Failure
-
-CLOCKS = {"real_time", "virtual_time"}
 
 
 class FailedRuns:
@@ -44,9 +43,10 @@ class FailedRuns:
         if missing:
             raise UsageError(
                 f"--failed: add {' '.join(missing)}, as in the run that has failed. "
-                "Options that give a submission access are never taken from a file"
+                "Options that give a submission access are never taken from a file. "
+                f"To forget the failures instead, delete {self._file.path}"
             )
-        typed = options.typed | (CLOCKS if options.typed & CLOCKS else set())
+        typed = options.typed | {RIVALS[name] for name in options.typed & RIVALS.keys()}
         taken = {name: value for name, value in last.options.items() if name not in typed}
         counts = [failure.conditions.options.get("seeds") for failure in self.repeated]
         if "seeds" not in typed and any(counts):

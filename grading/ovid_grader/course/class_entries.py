@@ -6,8 +6,9 @@ import contextlib
 import os
 import tempfile
 import unicodedata
+from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from ovid_grader.course import overrides
@@ -22,6 +23,7 @@ from ovid_grader.lab.cases import UsageError
 from ovid_grader.sandbox.work_folder import remove_tree
 
 CANDIDATES_SHOWN_MAX = 5
+LOGINS = ("Username", "SIS Login ID", "Email address")
 
 
 @dataclass
@@ -72,32 +74,48 @@ class Intake:
     def entry(self, student: Student) -> Entry:
         """Unpacks the student's upload once, to see whether it is usable and whether it has changed."""
         extension = self.deadlines.extensions.get(student.key)
-        entry = Entry(student, due=extension or self.deadlines.default, extension=extension)
+        entry = Entry(student, due=extension or self.deadlines.default)
+        entry.extension = None if extension == self.deadlines.default else extension
         self._choose_attempt(entry)
-        override = self.overrides.path(student.key)
+        upload, upload_notes = entry.attempt, list(entry.notes)
+        if (override := self.overrides.path(student.key)) is not None:
+            entry.attempt, entry.is_override = Attempt(label="the teacher's copy", paths=[override]), True
+        if entry.attempt is None:
+            return entry
+        entry.notes += entry.attempt.notes
+        self._examine(entry, entry.attempt)
         if override is not None:
-            self._apply_override(entry, override)
-        if entry.attempt is not None:
-            entry.days_late = self.deadlines.days_late(student.key, entry.attempt.submitted_at)
-            entry.penalty_percent = self.deadlines.penalty_percent(student.key, entry.attempt.submitted_at)
-            entry.notes += entry.attempt.notes
-            try:
-                with self.unpacked(entry.attempt) as prepared:
-                    entry.submission_hash = self._hash(entry, prepared)
-                    entry.notes += prepared.notes
-                    entry.copied = self.solutions.copied_in(prepared.folder) if self.solutions else ""
-                if prepared.rivals and override is None:
-                    entry.warnings.append(
-                        f"the upload has a second, different submission in {scripts.listed(prepared.rivals)}; "
-                        f"the outer one counts unless you put another into {overrides.FOLDER}/{student.key}"
-                    )
-            except uploads.Unusable as error:
-                entry.unusable = str(error)
-            except OSError as error:
-                class_export.check_not_full(error, self.work)
-                raise
-            entry.upload_hash = entry.submission_hash or overrides.hash_upload(entry.attempt)
+            replaced = self.overrides.replaced(student.key, entry.upload_hash, upload)
+            entry.attempt = replace(entry.attempt, submitted_at=replaced.time)
+            name, text = (
+                f"{overrides.FOLDER}/{os.path.basename(override)}",
+                "was graded instead of the upload",
+            )
+            if upload is not None and not replaced.is_upload(upload):
+                entry.notes = entry.notes[len(upload_notes) :]
+                text = "is older than the upload, but still counts; remove it to grade the newer upload"
+            entry.warnings.append(f"{name} {text}")
+        entry.days_late = self.deadlines.days_late(student.key, entry.attempt.submitted_at)
+        entry.penalty_percent = self.deadlines.penalty_percent(student.key, entry.attempt.submitted_at)
         return entry
+
+    def _examine(self, entry: Entry, attempt: Attempt) -> None:
+        try:
+            with self.unpacked(attempt) as prepared:
+                entry.submission_hash = self._hash(entry, prepared)
+                entry.notes += prepared.notes
+                entry.copied = self.solutions.copied_in(prepared.folder) if self.solutions else ""
+            if prepared.rivals and not entry.is_override:
+                entry.warnings.append(
+                    f"the upload has a second, different submission in {scripts.listed(prepared.rivals)}; "
+                    f"the outer one counts unless you put another into {overrides.FOLDER}/{entry.student.key}"
+                )
+        except uploads.Unusable as error:
+            entry.unusable = str(error)
+        except OSError as error:
+            class_export.check_not_full(error, self.work)
+            raise
+        entry.upload_hash = entry.submission_hash or overrides.hash_upload(attempt)
 
     @contextlib.contextmanager
     def unpacked(self, attempt: Attempt, keeps_outputs: bool = False) -> Iterator[uploads.Prepared]:
@@ -122,19 +140,6 @@ class Intake:
                 return record.submission_hash
         return hashed
 
-    def _apply_override(self, entry: Entry, path: str) -> None:
-        replaced = self.overrides.replaced(entry.student.key, path, entry.attempt)
-        name = f"{overrides.FOLDER}/{os.path.basename(path)}"
-        if replaced.is_upload(entry.attempt) or entry.attempt is None:
-            entry.warnings.append(f"{name} was graded instead of the upload")
-        else:
-            entry.notes.clear()  # They describe the newer upload.
-            entry.warnings.append(
-                f"{name} is older than the upload, but still counts; remove it to grade the newer upload"
-            )
-        entry.attempt = Attempt(label="the teacher's copy", paths=[path], submitted_at=replaced.time)
-        entry.is_override = True
-
     def _choose_attempt(self, entry: Entry) -> None:
         """The last attempt counts, unless it is so late that it would score nothing and an earlier one is not."""
         key, attempts = entry.student.key, entry.student.attempts
@@ -152,6 +157,28 @@ class Intake:
             entry.warnings.append("marked as late, but the export has no time, so ovid applied no penalty")
         elif attempt.submitted_at is None and self.deadlines.default is not None:
             entry.warnings.append("the export has no time for this upload, so ovid applied no late penalty")
+
+
+def warn_of_unequal_partners(entries: list[Entry]) -> None:
+    """Names the students who have handed in one upload together, but can get different scores for it."""
+    groups = defaultdict(list)
+    for entry in (entry for entry in entries if entry.student.attempts):
+        groups[tuple(entry.student.attempts[-1].paths)].append(entry)
+    for group in groups.values():
+        keys = ", ".join(entry.student.key for entry in group)
+        differences: dict[str, set[object]] = {
+            "extensions": {entry.penalty_percent for entry in group},
+            "overrides": {entry.upload_hash if entry.is_override else "" for entry in group},
+        }
+        for name in (name for name, values in differences.items() if len(values) > 1):
+            for entry in group:
+                entry.warnings.append(f"{keys} share an upload, but have different {name}")
+
+
+def stable_name(students: list[Student], student: Student) -> str:
+    """A name for the settings. A key can change with the student's name, or with the first upload."""
+    ids = [*(student.ids.get(column, "") for column in LOGINS), *student.ids.values()]
+    return next((each for each in ids if "=" not in each and named(students, each) == [student]), student.key)
 
 
 def find_student(students: list[Student], text: str, option: str) -> Student:

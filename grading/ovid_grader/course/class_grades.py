@@ -91,6 +91,8 @@ class Grade:
         found = [self.problem()] * (self.status != GRADED)
         if self.status == GRADED and not any(outcome.is_correct for outcome in self.outcomes.values()):
             found.append("no test passed")
+        if self.entry.adjustment and self.score is None:
+            found.append("the adjustment has no score to change; one without a sign sets the score")
         if self.failed_regrade:
             found.append(
                 f"the earlier verdicts count, because the regrade is incomplete: {self.failed_regrade}"

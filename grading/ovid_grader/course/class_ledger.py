@@ -1,7 +1,8 @@
 """The ledger of a class: every change of a score, with its cause.
 
 `ledger.jsonl` has one entry per line, and only grows. An entry holds the student's whole standing, so the next one can
-say what has changed. Invariant: an entry is on the disk before the gradebook has its score.
+say what has changed. Invariant: an entry is on the disk before the gradebook has its score. While a student
+waits for a test to run, the gradebook has no score, which gets an entry only if the command ends that way.
 """
 
 from __future__ import annotations

@@ -10,6 +10,14 @@ from ovid_grader.course.class_ledger import Change
 from ovid_grader.course.class_queue import Task
 from ovid_master.system.text import printable
 
+STUDENTS_SHOWN_MAX = 10
+
+
+def shortened(lines: list[str]) -> list[str]:
+    """The first of these lines about students, and the number of the others."""
+    more = len(lines) - STUDENTS_SHOWN_MAX
+    return lines[:STUDENTS_SHOWN_MAX] + [f"and {more} more"] * (more > 0)
+
 
 def lines(entries: list[Entry], unassigned: list[tuple[str, str]], ending: str) -> list[str]:
     """One line for each student with the details below it, and then the totals."""

@@ -9,12 +9,11 @@ from dataclasses import dataclass
 from ovid_grader.course import class_changes, class_runtimes
 from ovid_grader.course.class_entries import Entry
 from ovid_grader.course.class_grades import BUILD_FAILED, NOT_GRADED
+from ovid_grader.course.class_listing import STUDENTS_SHOWN_MAX, shortened
 from ovid_grader.course.class_records import Records, Setup
 from ovid_grader.course.class_verdicts import Verdicts
 from ovid_grader.judge.checks import GAPS, Check
 from ovid_grader.lab.cases import UsageError
-
-STUDENTS_SHOWN_MAX = 10
 
 
 @dataclass(frozen=True)
@@ -76,7 +75,8 @@ def _candidates(entry: Entry, verdicts: Verdicts, sources: list[Records]) -> lis
     for source, record in records.items():
         grade = verdicts.grade_of(entry, record, old_cases if verdicts.old_tests(record) else verdicts.cases)
         setups = frozenset([each.setup for each in grade.outcomes.values()] or [record.setup])
-        lacking, is_current = record.lacking(), setups == {verdicts.setup}
+        lacking = record.lacking()
+        is_current = not any(verdicts.is_old(each) or verdicts.is_outdated(each) for each in setups)
         status = grade.status
         rank = (status != NOT_GRADED, status != BUILD_FAILED, is_current, -len(lacking), record.graded_at)
         found.append(Choice(entry, source, rank, setups, lacking, class_runtimes.of(grade)))
@@ -110,11 +110,10 @@ def _check_alike(scored: list[Choice], held: list[Choice], verdicts: Verdicts) -
         texts = [f"its tests {GAPS[check]}" for check in Check if check in each.lacking - common]
         others = each.setups - {usual, *accepted}
         texts += sorted({text for setup in others for text in class_changes.setup_differences(setup, usual)})
-        lines += [f"    {each.entry.student.key} in {each.source.results}: {'; '.join(texts)}"] * bool(texts)
+        lines += [f"{each.entry.student.key} in {each.source.results}: {'; '.join(texts)}"] * bool(texts)
     if lines:
-        more = [f"    and {len(lines) - STUDENTS_SHOWN_MAX} more"] * (len(lines) > STUDENTS_SHOWN_MAX)
         remedy = "Grade their shards again on a machine like the others, or pass --accept-weaker."
-        lines = [*lines[:STUDENTS_SHOWN_MAX], *more, remedy]
+        lines = [*(f"    {line}" for line in shortened(lines)), remedy]
     lines += _runtime_lines(scored, checked)
     if lines:
         head = "--merge: nothing was merged, because these records were not graded like the others:"

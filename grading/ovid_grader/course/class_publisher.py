@@ -9,7 +9,7 @@ from ovid_grader.course import class_runtimes
 from ovid_grader.course.class_audit import Audit
 from ovid_grader.course.class_entries import Entry
 from ovid_grader.course.class_grades import NOT_GRADED, Grade, Held
-from ovid_grader.course.class_ledger import Change
+from ovid_grader.course.class_ledger import Change, Standing
 from ovid_grader.course.class_results import Published
 from ovid_grader.intake.class_export import Export
 
@@ -21,7 +21,8 @@ class Publisher:
     audit: Audit
     export: Export
     entries: list[Entry]
-    may_change: Callable[[Grade], bool]  # a command for some students or tests leaves the other scores alone
+    # By the student's key, the old and the new standing. A regrade of some students or tests leaves the rest alone.
+    may_change: Callable[[str, Standing, Standing], bool]
     writes: bool  # a dry run and a shard do not
     changes: list[Change] = field(default_factory=list)  # that this command has entered
 
@@ -31,9 +32,7 @@ class Publisher:
         grades = []
         for entry in self.entries:
             grade = self.audit.verdicts.grade(entry, results.cases)
-            is_waiting = grade.status == NOT_GRADED and grade.score is None and entry.student.key in waiting
-            if not (is_waiting and self.may_change(grade)):
-                self._enter(grade)
+            self._enter(grade, entry.student.key in waiting)
             if self.writes:
                 results.write_feedback(grade, ledger.history(entry.student.key))
             for outcome in grade.outcomes.values():
@@ -47,17 +46,17 @@ class Publisher:
         ledger.save()
         return grades, results.write_class(grades, self.export, ledger.changes)
 
-    def _enter(self, grade: Grade) -> None:
-        change, results = self.audit.change(grade), self.audit.results
-        standing = self.audit.ledger.standing(grade.entry.student.key)
-        if change and standing and change.old_score != change.standing.score and not self.may_change(grade):
+    def _enter(self, grade: Grade, is_waiting: bool) -> None:
+        change, key = self.audit.change(grade), grade.entry.student.key
+        standing = self.audit.ledger.standing(key)
+        has_other_score = change and change.old_score != change.standing.score
+        if change and standing and has_other_score and not self.may_change(key, standing, change.standing):
             why = ": ".join(filter(None, [change.scores(), "; ".join(change.causes)]))
-            grade.held = Held(results.unscaled(standing.score), why)
-        elif change:
+            grade.held = Held(self.audit.results.unscaled(standing.score), why)
+        elif change and not (is_waiting and grade.status == NOT_GRADED and grade.score is None):
             self._add(change)
             standing = change.standing
         if standing and standing.adjustment and standing.adjusted_upload_hash != grade.entry.upload_hash:
-            key = grade.entry.student.key
             grade.warnings.append(
                 f"the upload has changed since {standing.adjustment}. That still counts: confirm it with another "
                 f"--adjust and reason, or end it with --unset adjust={key}"

@@ -8,9 +8,10 @@ import io
 import json
 import re
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from pathlib import Path
 
-from ovid_grader.course import class_audit
+from ovid_grader.course import class_audit, feedback_page, overrides
 from ovid_grader.course.class_grades import GRADED
 from ovid_grader.course.class_ledger import Change, Standing
 from ovid_grader.course.class_records import Records
@@ -21,6 +22,11 @@ from ovid_master.system.text import plain
 
 NAME_COLUMNS = ("Student", "Full name", "Last Name")
 ID_COLUMNS = ("Identifier", "Username", "ID", "SIS User ID", "SIS Login ID", "Email address")
+# A gradebook has two decimals.
+ROUNDING = 0.0051
+OVERRIDE = re.compile(
+    r"Upload: the teacher&#x27;s copy, submitted (\d[\d-]+ \d\d:\d\d)(?: ([+-]\d\d)(\d\d))?"
+)
 TOTAL = re.compile(r"Export: [^<]*; \d+ tests, ([\d.]+) points;")
 SCALE = re.compile(r"In the roster, [^<]*scaled from [\d.]+ to ([\d.]+) points")
 LATENESS = re.compile(r'data-heading="Deadline">(extended to|\d+ days? late, -[1-9])')
@@ -34,6 +40,9 @@ class EarlierResults:
     standings: dict[str, Standing] = field(default_factory=dict)
     had_roster: bool = False
     had_deadline: bool = False
+    override_times: dict[str, datetime] = field(
+        default_factory=dict
+    )  # of the uploads that overrides replaced
 
 
 def read(results: Results, students: list[Student]) -> EarlierResults:
@@ -56,8 +65,7 @@ def read(results: Results, students: list[Student]) -> EarlierResults:
         if score is None:
             continue
         points = _number(total[1] if total else cells.get("Maximum") or cells.get("Maximum grade"))
-        # The files have two decimals, or six.
-        points = results.points if not points or abs(points - results.points) < 0.0051 else points
+        points = results.points if not points or abs(points - results.points) < ROUNDING else points
         maximum = float(scale[1]) if scale else results.maximum if had_roster and not overview else points
         standings[next(filter(None, keys), None) or by_name.get(name, name)] = Standing(
             round(score * maximum / points, 2) if points else score,
@@ -68,7 +76,17 @@ def read(results: Results, students: list[Student]) -> EarlierResults:
             penalty_percent=_number(cells.get("Late penalty (%)")) or 0.0,
         )
     had_deadline = LATENESS.search(overview) or any(each.penalty_percent for each in standings.values())
-    return EarlierResults(standings, had_roster, bool(had_deadline))
+    return EarlierResults(standings, had_roster, bool(had_deadline), _override_times(folder))
+
+
+def _override_times(folder: Path) -> dict[str, datetime]:
+    """Only the students' pages have them."""
+    times = {}
+    for path in Path(folder, overrides.FOLDER).glob("[!.]*"):
+        key = path.name.partition(".")[0]
+        if found := OVERRIDE.search(_text(Path(folder, feedback_page.FOLDER, f"{key}.html"))):
+            times[key] = datetime.fromisoformat(found[1] + f"{found[2]}:{found[3]}" * bool(found[2]))
+    return times
 
 
 def regrades(records: Records, student: Student) -> list[Change]:

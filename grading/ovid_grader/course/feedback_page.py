@@ -100,14 +100,13 @@ def _history(history: list[Change], cases: list[Case]) -> list[Html]:
     shown = [each for each in history if each.old_score != each.standing.score or each.verdicts(visible)]
     if all(each.old_score is None for each in shown):
         return []
-    rows = [
-        [
-            each.time(),
-            each.scores(),
-            join(tag("div", line) for line in [*each.causes, *each.verdicts(visible)]),
-        ]
-        for each in reversed(shown)
-    ]
+    # A withdrawn reason may have been meant for another student.
+    withdrawn = {each.standing.adjustment for each in history} - {history[-1].standing.adjustment}
+    rows = []
+    for each in reversed(shown):
+        causes = ["an adjustment by the teacher" if text in withdrawn else text for text in each.causes]
+        why = join(tag("div", line) for line in [*causes, *each.verdicts(visible)])
+        rows.append([each.time(), each.scores(), why])
     return [tag("h2", "History of your score"), table(["When", "Score", "Why"], rows)]
 
 

@@ -45,6 +45,7 @@ class Overrides:
     """The overrides in one results folder."""
 
     results: str | None  # a dry run needs no such folder
+    earlier_times: dict[str, datetime]  # to the minute, of the uploads that they replaced under ovid 0.6.0
     _new: dict[str, Replaced] = field(default_factory=dict)
 
     def path(self, key: str) -> str | None:
@@ -60,15 +61,20 @@ class Overrides:
         for path in sorted(self._folder().glob("[!.]*")) if self.results else []:
             if str(path) not in used:
                 raise UsageError(
-                    f"{path}: each student can have one override, named like the student's feedback page without .html"
+                    f"{path} is for no student of this export, or is a second override. Remove it, or name it "
+                    "like the student's feedback page without .html"
                 )
 
-    def replaced(self, key: str, override: str, attempt: Attempt | None) -> Replaced:
+    def replaced(self, key: str, override_hash: str, attempt: Attempt | None) -> Replaced:
         """The upload behind the student's override. For a new or changed override, that is `attempt`."""
-        override_hash, known = _hash_paths([override]), self._read(key)
-        if known is None or known.override_hash != override_hash:
-            known = self._new[key] = _replaced(override_hash, attempt)
-        return known
+        known = self._read(key)
+        if known and known.override_hash == override_hash:
+            return known
+        found, earlier = _replaced(override_hash, attempt), None if known else self.earlier_times.get(key)
+        if earlier and found.time and earlier != found.time.replace(second=0, microsecond=0):
+            found = Replaced(override_hash, "", earlier.isoformat())
+        self._new[key] = found
+        return found
 
     def save(self) -> None:
         """Stores what the new overrides replace, and forgets the removed ones."""
@@ -105,18 +111,16 @@ class Overrides:
 
 def hash_upload(attempt: Attempt | None) -> str:
     """A hash of the files as they were uploaded, which an unusable upload has too."""
-    return _hash_paths(attempt.paths) if attempt else ""
+    if attempt is None:
+        return ""
+    hashes = []
+    for path in attempt.paths:
+        # The export lacks a file that was too large to unpack.
+        with contextlib.suppress(OSError):
+            hashes.append(hash_file(path) if os.path.isfile(path) else hash_tree(path))
+    return hash_values(*sorted(hashes))
 
 
 def _replaced(override_hash: str, attempt: Attempt | None) -> Replaced:
     time = attempt.submitted_at if attempt else None
     return Replaced(override_hash, hash_upload(attempt), time.isoformat() if time else None)
-
-
-def _hash_paths(paths: list[str]) -> str:
-    hashes = []
-    for path in paths:
-        # The export lacks a file that was too large to unpack.
-        with contextlib.suppress(OSError):
-            hashes.append(hash_file(path) if os.path.isfile(path) else hash_tree(path))
-    return hash_values(*sorted(hashes))

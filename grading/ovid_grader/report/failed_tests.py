@@ -51,14 +51,14 @@ class FailedTests:
 
     def __init__(self, runs: str, lab: str, submission: str) -> None:
         key = sha256(os.fsencode(f"{lab}\0{os.path.realpath(submission)}")).hexdigest()[:16]
-        self._path = Path(runs, f".failed-{key}.json")
+        self.path = Path(runs, f".failed-{key}.json")
 
     def read(self) -> list[Failure]:
         """The failures, oldest first."""
         try:
             failures = [
                 Failure(each["test"], each["seed"], Conditions(**each["conditions"]))
-                for each in json.loads(self._path.read_bytes())
+                for each in json.loads(self.path.read_bytes())
             ]
             return failures if all(map(_is_valid, failures)) else []
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
@@ -84,7 +84,7 @@ class FailedTests:
             if result.verdict == WRONG and not result.case.is_hidden
         ]
         if failures != before:
-            write_whole(str(self._path), json.dumps([*map(asdict, failures)]).encode(), is_last=False)
+            write_whole(str(self.path), json.dumps([*map(asdict, failures)]).encode(), is_last=False)
 
 
 def _is_valid(failure: Failure) -> bool:

@@ -23,7 +23,7 @@ from ovid_grader.lab.cases import UsageError
 from ovid_grader.sandbox.work_folder import remove_tree
 
 CANDIDATES_SHOWN_MAX = 5
-LOGINS = ("Username", "SIS Login ID", "Email address")
+STABLE_IDS = ("Username", "SIS Login ID", "Email address", "ID", "Identifier", "SIS User ID")
 
 
 @dataclass
@@ -177,7 +177,7 @@ def warn_of_unequal_partners(entries: list[Entry]) -> None:
 
 def stable_name(students: list[Student], student: Student) -> str:
     """A name for the settings. A key can change with the student's name, or with the first upload."""
-    ids = [*(student.ids.get(column, "") for column in LOGINS), *student.ids.values()]
+    ids = (student.ids.get(column, "") for column in STABLE_IDS)
     return next((each for each in ids if "=" not in each and named(students, each) == [student]), student.key)
 
 

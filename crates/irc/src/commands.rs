@@ -23,8 +23,11 @@ impl Client {
             "PING" => self.ping(line, rules),
             "PONG" | "ERROR" => {}
             // A malicious web page can make a browser send an HTTP request to this port. Close the
-            // connection, so that the request's body is not executed as IRC commands.
-            "POST" | "PUT" | "GET" | "HEAD" | "OPTIONS" if !self.entered() => self.close("This is IRC"),
+            // connection, so that the request's body is not executed as IRC commands. Whatever its method, a
+            // request has the header `Host`.
+            "POST" | "PUT" | "GET" | "HEAD" | "OPTIONS" | "HOST:" if !self.entered() => {
+                self.close("This is IRC");
+            }
             command if !self.entered() => self.numeric(rules, 451, &[command], "You have not registered"),
             "PRIVMSG" => self.say(line, Kind::Message, service),
             "NOTICE" => self.say(line, Kind::Notice, service),

@@ -232,9 +232,11 @@ fn a_client_that_overflows_its_receive_queue_is_closed_and_others_are_served() {
 #[test]
 fn an_http_post_to_the_irc_port_is_rejected() {
     let mut lab = Lab::new();
-    let conn = lab.connect(1);
-    lab.say(conn, "POST / HTTP/1.1\nHost: a\n\nNICK ann\nUSER a 0 * :a");
-    assert!(lab.closed.contains(&conn));
+    for (number, method) in [(1, "POST"), (2, "PATCH")] {
+        let conn = lab.connect(number);
+        lab.say(conn, &format!("{method} / HTTP/1.1\nHost: a\n\nNICK ann\nUSER a 0 * :a"));
+        assert!(lab.closed.contains(&conn), "{method}");
+    }
 }
 
 /// Generates a mix of plausible commands and garbage.

@@ -31,6 +31,8 @@ struct Headers {
     version: String,
     host: String,
     origin: Option<String>,
+    /// Whether an ovid server has sent the request, such as a health check that another user has registered.
+    is_from_ovid: bool,
     protocols: Vec<String>,
 }
 
@@ -64,6 +66,7 @@ impl WebSocket {
         }
         if headers.key.is_empty()
             || headers.version != "13"
+            || headers.is_from_ovid
             || !(any_page || headers.is_same_origin(self.on_loopback))
         {
             out.extend_from_slice(
@@ -158,6 +161,7 @@ impl Headers {
                 self.protocols.extend(value.split(',').map(|name| name.trim().to_owned()));
             }
             "host" => value.clone_into(&mut self.host),
+            "via" => self.is_from_ovid |= value.split(',').any(|hop| hop.trim() == "1.1 ovid"),
             "origin" => self.origin = Some(value.to_owned()),
             _ => {}
         }
@@ -264,6 +268,12 @@ mod tests {
         assert!(opened(&["Origin: https://a.b"]).is_some());
         assert!(opened(&["Origin: https://evil.example"]).is_none());
         assert!(opened(&["Origin: null"]).is_none());
+    }
+
+    #[test]
+    fn a_request_that_an_ovid_server_sends_for_someone_else_is_rejected() {
+        assert!(opened(&["Via: 1.1 proxy"]).is_some());
+        assert!(opened(&["via: 1.1 ovid", "Via: 1.1 proxy"]).is_none());
     }
 
     #[test]

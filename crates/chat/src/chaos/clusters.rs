@@ -165,7 +165,7 @@ impl AddressPlan {
         }});
         for (number, on) in boxes.into_iter().enumerate() {
             grid[format!("box-{number}")] =
-                json!({"type": "box", "box": on, "attrs": {"control": control_of(on)}});
+                json!({"type": "box", "box": on, "attrs": {"control": control_of(on), "plain": true}});
         }
         grid
     }

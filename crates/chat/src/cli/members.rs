@@ -157,6 +157,7 @@ impl Cluster {
         let nodes = read_as(file, super::nodes_file::read)?;
         let mut configuration = configuration_of(file, &nodes, ServeOptions::default(), registry)?;
         let asked: SortedMap<_, _> = control::status_of_all(&configuration).into_iter().collect();
+        super::server::check_admitted(asked.values())?;
         // `Cluster::reload` may later send this configuration to the servers. Build it with the options that
         // they were started with, so that the reload does not change those options.
         let options = options_of(asked.values().flatten());

@@ -67,8 +67,10 @@ impl Server {
             tags.len() == 1,
             "{file} has several clusters: choose one by naming any of its servers with --agent"
         );
+        let attempts: Vec<_> = all.map(|(id, _)| (id, attach(&configuration, id).map(drop))).collect();
+        check_admitted(attempts.iter().map(|(_, attempt)| attempt))?;
         let agents: VecDeque<AgentId> =
-            all.map(|(id, _)| id.clone()).filter(|id| attach(&configuration, id).is_ok()).collect();
+            attempts.into_iter().filter(|(_, attempt)| attempt.is_ok()).map(|(id, _)| id.clone()).collect();
         ensure!(
             !agents.is_empty(),
             "no server of {file} can be reached from here: run this on a machine where one of them runs"
@@ -222,6 +224,21 @@ impl Server {
             thread::sleep(RETRY_DELAY);
         }
     }
+}
+
+/// Fails with a server's refusal, which names the remedy, if no server has admitted this user.
+pub(super) fn check_admitted<'a, T: 'a>(
+    attempts: impl Iterator<Item = &'a Result<T, ControlError>>,
+) -> anyhow::Result<()> {
+    let mut refusal = None;
+    for attempt in attempts {
+        match attempt {
+            Ok(_) => return Ok(()),
+            Err(error @ ControlError::Refused(_)) => refusal = Some(error),
+            Err(_) => {}
+        }
+    }
+    refusal.map_or(Ok(()), |error| Err(anyhow::anyhow!("the server {error}")))
 }
 
 fn attach(configuration: &Configuration, agent: &AgentId) -> Result<Control, ControlError> {

@@ -1,5 +1,8 @@
 //! Tests the chat's web page: conversations, invitations, blocking, restarts and accounts.
 
+mod history;
+mod sessions;
+
 use serde_json::Value;
 
 use crate::server::boxes::Boxes;
@@ -31,6 +34,25 @@ pub(super) fn press(browser: &mut Browser, selector: &str) {
 /// Waits until an element shows a text.
 pub(super) fn see(browser: &mut Browser, selector: &str, text: &str) {
     wait_until(&format!("{selector} shows {text:?}"), || browser.text(selector).contains(text));
+}
+
+/// The configuration of a chat with one server, whose page keeps its address over a restart.
+fn one_server() -> Boxes {
+    let attrs =
+        ATTRS.replace(r#""http": "127.0.0.1:0""#, &format!(r#""http": "{}""#, localhost(free_ports(1).0)));
+    Boxes::new(
+        1,
+        &format!(r#""s0": {{"type": "messenger", "box": "{{0}}", "attrs": {{"log": "local"{attrs}}}}}"#),
+    )
+}
+
+/// Calls the API from a page, and returns the status.
+fn call(browser: &mut Browser, method: &str, path: &str, body: &Value) -> Value {
+    let options = format!(
+        "{{ method: {method:?}, headers: {{ 'content-type': 'application/json' }}, body: {:?} }}",
+        body.to_string()
+    );
+    browser.evaluate(&format!("fetch('v1/{path}', {options}).then(({{ status }}) => status)"))
 }
 
 /// Registers a user on a server's page.
@@ -82,6 +104,8 @@ fn two_users_talk_in_two_browsers_through_two_servers() {
     wait_until("the search finds it", || bob.text("#messages").contains("second line"));
     assert_eq!(bob.evaluate("document.querySelectorAll('#messages .text').length"), 1);
     assert_eq!(bob.evaluate("'broken' in window"), false);
+    press(&mut ann, "#members button:not([hidden])");
+    see(&mut bob, "#remark", "You are no longer a member of #tea");
     for browser in [&mut ann, &mut bob] {
         assert_eq!(browser.problems(), Vec::<Value>::new());
     }
@@ -181,6 +205,7 @@ fn a_user_changes_a_reset_password_and_keeps_the_conversation_with_a_deleted_use
     press(&mut ann, "#to-password");
     ann.evaluate(&format!("document.querySelector('#old-password').value = {:?}", reset.trim()));
     ann.load_after(|ann| submit(ann, "#new-password", "only mine"));
+    see(&mut ann, "#enter", "Your password is changed");
     log_in(&mut ann, "only mine");
 
     let write_as_bob = |bob: &mut Browser, text| {

@@ -128,7 +128,9 @@ def load(bench: Bench, users: int, lines: Iterable[dict[str, object]]) -> dict[s
             print(json.dumps(line), file=file)
         print(json.dumps({"type": "end", **counts}), file=file)
     until(lambda: is_open(CLIENTS))
-    bench.run("chat", "import", "chat.jsonl", "--nodes", "grid.json", "--passwords", "passwords")
+    bench.run(
+        "chat", "import", "chat.jsonl", "--all-users", "--nodes", "grid.json", "--passwords", "passwords"
+    )
     return dict(line.split() for line in (bench.folder / "passwords").read_text().splitlines())
 
 

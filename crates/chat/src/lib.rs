@@ -11,6 +11,7 @@ pub mod blocking;
 pub mod chaos;
 pub mod cli;
 mod deprecated;
+mod export;
 pub mod proto;
 pub mod service;
 pub mod sim;

@@ -24,6 +24,8 @@ pub(crate) const BLOCKED: &str = "(blocked)";
 pub(crate) const INVITATIONS: &str = "(invitations)";
 /// The message of the [`Response`] to `ADDUSER` if the user was invited instead of added.
 pub(crate) const INVITED: &str = "invited";
+/// The message of the [`Response`] to a message whose idempotency key is known.
+pub(crate) const REPEATED: &str = "repeated";
 
 /// The field numbers of `Header` and `Response` in a [`Route`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -19,7 +19,8 @@
 //! - Only committed messages are acknowledged or pushed.
 //! - A conversation's messages are numbered from 1 without gaps. A session receives them in that order, at
 //!   least once, starting after the last one that the client has. The client drops duplicates.
-//! - A client instance's messages are accepted exactly once, in the order of their numbers.
+//! - A client instance's messages are accepted exactly once, in the order of their numbers. A message
+//!   with an idempotency key is accepted at most once.
 //! - Read marks never decrease, and advance only when a client acknowledges. (The legacy 2017 client never
 //!   acknowledges, so any request from it marks all messages pushed so far as read.)
 //! - Passwords enter the replicated log only as hashes. Passwords, tokens and secrets never appear in log
@@ -61,7 +62,9 @@ use ovid_agent::{
     Refusal, Row, Setup, unknown_data,
 };
 
-pub(crate) use self::access::{AccessCommand, CodeHash, Registration, Restriction};
+pub(crate) use self::access::{
+    AccessCommand, CodeHash, DOT_SEGMENT, Registration, Restriction, is_dot_segment,
+};
 pub use self::archive::ARCHIVE_STATUS;
 use self::archive::Archive;
 pub(crate) use self::change::{Change, LogRecord, is_log_metadata};
@@ -78,7 +81,7 @@ pub(crate) use self::operator::{AdminStatus, UserStatus};
 pub use self::record::{ClientInstance, Command, Imported, Origin, Record, Target};
 use self::settings::Settings;
 pub(crate) use self::settings::check_accounts;
-pub(crate) use self::state::BLOCKED_MAX;
+pub(crate) use self::state::{BLOCKED_MAX, MessageKey};
 pub use self::state::{
     Conversation, ConversationId, Effect, GroupChange, Home, Kind, Limits, MessageNumber, Messages, Outcome,
     Place, Progress, ReadRequest, ReadResult, Refused, RemotePlace, Sequence, ShardCommand, ShardPost, State,
@@ -389,12 +392,15 @@ impl Messenger {
                 return;
             }
         };
-        let invitation = self.state.new_invitation(&change);
+        let (invitation, logout) = (self.state.new_invitation(&change), change.logout());
         let outcome = self.state.apply_change(at_ms, change);
         let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
         let waiter = self.front.applied(turn, (life, number), &outcome);
         if let Some(invitation) = invitation {
             self.front.invited(turn, invitation);
+        }
+        if let Some(user) = logout {
+            self.front.logged_out(turn, user);
         }
         self.operator.settle((life, number), Ok(&outcome), out);
         if let Outcome::Done(effects) = &outcome {

@@ -125,8 +125,8 @@ struct Setting {
     deletes: bool,
     /// Whether servers use the protocol variant that class clients need.
     quirks: bool,
-    /// Whether IRC clients are served.
-    irc: bool,
+    /// Whether IRC and HTTP clients are served.
+    gateways: bool,
     /// The devices of users who register in one cluster only and are guests in the other.
     guests: &'static [u32],
     calendars: CalendarSetting,
@@ -146,6 +146,7 @@ const SERVERS: u32 = 3;
 const TAGS: [&str; 2] = ["east", "west"];
 const CLIENTS_PORT: u16 = 4001;
 const IRC_PORT: u16 = 6667;
+const HTTP_PORT: u16 = 8080;
 const GROUP: &str = "g0";
 /// The user who is sometimes deleted. This user has a single native client and is in no group.
 const DELETED_USER: &str = "u4";
@@ -197,9 +198,15 @@ impl Setting {
             leaves_groups: rng.index(2) == 0,
             deletes: rng.index(3) == 0,
             quirks: rng.index(4) == 0,
-            irc: false,
+            gateways: false,
             calendars: CalendarSetting { sets: [0, 3, 10][rng.index(3)], reads_once: false },
             guests: if clusters > 1 && rng.index(3) > 0 { &GUESTS } else { &[] },
+        }
+    }
+
+    fn add_gateways(&self, server: Peer, attrs: &mut Attrs) {
+        for (name, port) in [("irc", IRC_PORT), ("http", HTTP_PORT)].into_iter().filter(|_| self.gateways) {
+            attrs.0.insert(name.to_owned(), SocketAddr::new(address(server).ip(), port).to_string().into());
         }
     }
 
@@ -313,10 +320,7 @@ impl Chat {
             "limits": {"open_bytes_max": open_bytes_max},
         });
         let mut attrs: Attrs = serde_json::from_value(attrs).expect("an object");
-        if self.setting.irc {
-            let at = SocketAddr::new(address(peer).ip(), IRC_PORT);
-            attrs.0.insert("irc".to_owned(), at.to_string().into());
-        }
+        self.setting.add_gateways(peer, &mut attrs);
         let calendar = self.calendars[peer.index()].clone();
         let calendar = if self.setting.calendars.reads_once {
             Calendar::new(calendar.unix_ms(Time::ZERO))

@@ -11,6 +11,7 @@ use ovid_agent::{Conn, Secret};
 
 use super::caps::{Cap, Caps};
 use super::extensions::Action;
+use super::page::Page;
 use super::service::{Event, Kind, Request, Rules, Said, Stamp};
 use super::websocket::WebSocket;
 use crate::wire::{LINE_BYTES_MAX, Reply, TAGS_BYTES_MAX, time_of};
@@ -34,6 +35,8 @@ pub(super) struct Client {
     /// The remaining requests of the current command.
     pub(super) requests: VecDeque<Request>,
     pub(super) actions: VecDeque<Action>,
+    /// The page of history that the current command asks for.
+    pub(super) page: Option<Page>,
     /// Whether the chat service is still executing a request of this client.
     pub(super) waits: bool,
     /// Whether error replies are suppressed, because the current command is a `NOTICE`.
@@ -110,6 +113,7 @@ impl Client {
             lines_bytes: 0,
             requests: VecDeque::new(),
             actions: VecDeque::new(),
+            page: None,
             waits: false,
             is_quiet: false,
             was_refused_typing: false,

@@ -155,9 +155,13 @@ impl Client {
 
     /// Sends a `CHATHISTORY` result, as a batch if the client supports batches.
     fn history(&mut self, target: &str, items: &[Event], rules: &Rules) {
+        let (items, has_more) = self.page.take().map_or((items, true), |page| page.select(items));
         let batch = self.caps.has(Cap::Batch).then(|| self.batch());
         if let Some(batch) = &batch {
-            let begin = Reply::new(&rules.server, "BATCH").param(&format!("+{batch}"));
+            let mut begin = Reply::new(&rules.server, "BATCH").param(&format!("+{batch}"));
+            if !has_more && self.caps.has(Cap::ChatHistory) {
+                begin.put_tag("draft/chathistory-end", "");
+            }
             self.send(begin.param("chathistory").param(target));
         }
         for item in items {

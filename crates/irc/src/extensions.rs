@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ovid_agent::Secret;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -36,7 +37,34 @@ pub enum Action {
         old: Secret,
         new: Secret,
     },
+    /// Revokes the credential of a web client's login, so that no copy of its cookie can resume the login.
+    LogOut {
+        credential: Secret,
+    },
+    /// Like `Request::Search`, but starts at the [cursor](crate::Service::search_cursor) of an earlier
+    /// search.
+    ContinueSearch {
+        words: String,
+        only: Option<String>,
+        limit: usize,
+        cursor: String,
+    },
+    /// Prepares the first or the next part of the user's data for
+    /// [`take_export`](crate::Service::take_export).
+    Export {
+        from_start: bool,
+    },
 }
+
+/// Some whole lines of a user's data, as JSON Lines.
+#[derive(Clone, Debug)]
+pub struct ExportPart {
+    pub bytes: Bytes,
+    pub is_last: bool,
+}
+
+/// The numeric with which [`Service::post`](crate::Service::post) reports a known idempotency key.
+pub const POSTED_BEFORE: u16 = 304;
 
 /// Who can create an account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
@@ -72,6 +100,7 @@ pub enum Delivery {
 /// The information that a client shows next to its conversations, such as invitations and blocked users.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "a service supports each action or not")]
 pub struct Overview {
     /// Whether a peer-to-peer node is connected to other nodes, and a description of that state for the user.
     pub connection: Option<(bool, String)>,
@@ -88,4 +117,6 @@ pub struct Overview {
     pub writes_invitations: bool,
     /// Whether the service supports [`Action::ChangePassword`].
     pub changes_password: bool,
+    /// Whether the service supports [`Action::Export`].
+    pub exports: bool,
 }

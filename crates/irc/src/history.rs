@@ -2,6 +2,7 @@
 
 use super::client::Client;
 use super::limits::HISTORY_MAX;
+use super::page::Page;
 use super::service::{HistoryRequest, Part, Place, Request, Rules, Service};
 use crate::caps::Cap;
 use crate::wire::{Line, Reply, parse_time, time_of};
@@ -13,7 +14,8 @@ impl Client {
         }
         let subcommand = line.params.first().copied().unwrap_or_default().to_ascii_uppercase();
         match request(&subcommand, line.params.get(1..).unwrap_or_default()) {
-            Ok(Request::History(wanted)) => {
+            Ok(Request::History(mut wanted)) => {
+                self.page = Some(Page::widen(&mut wanted));
                 let events = self.caps.has(Cap::EventPlayback);
                 self.requests.push_back(Request::History(HistoryRequest { events, ..wanted }));
             }

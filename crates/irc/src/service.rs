@@ -8,7 +8,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Conn, Secret};
 
 use super::caps::Cap;
-use super::extensions::{Action, Delivery, Overview, Registration};
+use super::extensions::{Action, Delivery, ExportPart, Overview, Registration};
 
 /// The time of an input, on the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +56,16 @@ pub trait Service {
     /// Whether the service handles [`Request::Search`]. If not, a search scans the histories.
     fn has_index(&self) -> bool {
         false
+    }
+
+    /// Where the client's latest search has stopped, if it may have more matches.
+    fn search_cursor(&self, _client: Conn) -> Option<String> {
+        None
+    }
+
+    /// Takes the part that [`Action::Export`] has prepared.
+    fn take_export(&mut self, _client: Conn) -> Option<ExportPart> {
+        None
     }
 
     /// The channels of `person` that are visible to the client, each with that user's membership prefixes.
@@ -127,6 +137,13 @@ pub trait Service {
     /// Executes a request. If this returns [`Progress::Later`], the agent that embeds the front end must
     /// later pass the results to [`Irc::finish`](super::Irc::finish).
     fn request(&mut self, at: Moment, client: Conn, request: Request, events: &mut Events) -> Progress;
+
+    /// Executes a [`Request::Say`] that has an idempotency key. The front end recognises a key only within
+    /// one session. A service that remembers keys answers a retry with the numeric
+    /// [`POSTED_BEFORE`](crate::POSTED_BEFORE) and the original message.
+    fn post(&mut self, at: Moment, client: Conn, say: Request, _key: &str, events: &mut Events) -> Progress {
+        self.request(at, client, say, events)
+    }
 
     /// Executes an action in the same way as a [request](Self::request).
     fn act(&mut self, _at: Moment, _client: Conn, _action: Action, events: &mut Events) -> Progress {
@@ -306,7 +323,8 @@ pub enum Request {
     },
     Away(Option<String>),
     Realname(String),
-    /// Reads past messages. The result is [`Event::History`] or [`Event::Fail`].
+    /// Reads past messages. The result is [`Event::History`] or [`Event::Fail`]. It may have fewer messages
+    /// than the limit only if there are no more, or if it exceeds [`PAGE_BYTES_MAX`](crate::PAGE_BYTES_MAX).
     History(HistoryRequest),
     /// Finds the messages that contain all of `words`. `only` restricts the search to one conversation. The
     /// result is [`Event::Found`] or [`Event::Fail`].

@@ -22,15 +22,17 @@
 //! **Invariants.**
 //! - A session's state-changing requests take effect, and are answered, in the order of their arrival.
 //! - An event stream that reconnects receives the events that it missed, or is told to reload everything.
-//! - Posting is idempotent: a message that is resent with the same id is posted once.
+//! - Posting is idempotent: a message that is resent with the same id is posted once per session, or once
+//!   in all if the service [remembers ids](Service::post).
 //! - All state that a client can create on the server is bounded. The HTTP server closes streams that are not
 //!   being read.
 //! - Only the holder of a token can use its session. [`HttpSettings::admit`] rejects requests from other
 //!   sites.
 //! - Sessions are not persisted. Besides the token, the cookie holds the service's
 //!   [credential](Service::credential), with which the browser starts a new session if the server has lost
-//!   the old one.
+//!   the old one. Logging out revokes the credential.
 
+mod export;
 mod jobs;
 mod login;
 mod openapi;
@@ -47,7 +49,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ovid_agent::budget::Budget;
 use ovid_agent::health::Vitals;
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, Exchange, HttpRequest, HttpResponse, HttpSettings, NetworkRequest, web};
 
@@ -73,6 +75,9 @@ pub struct WebFrontEnd {
     forwarded: Events,
     tick_at: Option<Time>,
     searches: Budget<Conn>,
+    /// The exports whose response has begun, and the times at which their next parts are due.
+    downloads: SortedSet<Exchange>,
+    exports_due: SortedSet<(Time, Exchange)>,
 }
 
 const SESSIONS_MAX: usize = 1000;
@@ -81,6 +86,8 @@ const JOBS_MAX: usize = 32;
 const STREAMS_MAX: usize = 16;
 /// A session expires after this long without a request or an open stream.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The same for a browser, whose user would otherwise stay online after closing the page.
+const PAGE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The heartbeat interval of event streams, which lets a browser detect a dead server.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum size of a request body. It is large enough for a message of the maximum length with every
@@ -101,6 +108,8 @@ impl WebFrontEnd {
             forwarded: Events::default(),
             tick_at: None,
             searches: Budget::default(),
+            downloads: SortedSet::new(),
+            exports_due: SortedSet::new(),
         }
     }
 
@@ -124,7 +133,8 @@ impl WebFrontEnd {
     }
 
     pub fn deadline(&self) -> Option<Time> {
-        self.searches.deadline().or(self.tick_at)
+        let export = self.exports_due.first().map(|(due_at, _)| *due_at);
+        [self.searches.deadline(), export, self.tick_at].into_iter().flatten().min()
     }
 
     /// Handles an HTTP request.
@@ -153,26 +163,29 @@ impl WebFrontEnd {
 
     /// Handles a client that has abandoned a request or closed a stream.
     pub fn closed(&mut self, exchange: Exchange) {
+        self.downloads.remove(&exchange);
         let Some(conn) = self.open.remove(&exchange) else { return };
         if let Some(session) = self.sessions.get_mut(&conn) {
             session.streams.remove(&exchange);
         }
     }
 
-    /// Continues searches, sends heartbeats on open streams, and expires idle sessions.
+    /// Continues searches and exports, sends heartbeats on open streams, and expires idle sessions.
     pub fn timeout(&mut self, at: Moment, service: &mut dyn Service) {
         self.searches.renew();
         while let Some(conn) = self.searches.resume() {
             self.advance(at, conn, service);
         }
+        self.continue_exports(at, service);
         if self.tick_at.is_none_or(|tick_at| at.now < tick_at) {
             return;
         }
         let mut unused = Vec::new();
         for (conn, session) in &mut self.sessions {
+            let idle_max = if session.is_page { PAGE_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
             if !session.streams.is_empty() {
                 session.used_at = at.now;
-            } else if at.now.since(session.used_at) >= IDLE_TIMEOUT && !session.waits {
+            } else if at.now.since(session.used_at) >= idle_max && !session.waits {
                 unused.push(*conn);
             }
             for to in &session.streams {
@@ -259,25 +272,18 @@ impl WebFrontEnd {
         match (&*request.method, &*request.path) {
             ("GET", "/v1/service") => return Ok(Some(self.about(request, client, service))),
             ("POST", "/v1/session") => return self.enter(at, exchange, request, client, service),
+            ("DELETE", "/v1/session") => return self.log_out(at, exchange, request, client, service),
             _ => {}
         }
-        let session = client.and_then(|conn| self.sessions.get_mut(&conn));
-        let Some(session) = session else {
-            let why = "this needs a session: POST /v1/session, then send its bearer token or its cookie";
-            let response = HttpResponse::error(401, why).with_header("www-authenticate", "Bearer");
-            // On logout, delete the cookie even if its session is gone, because its credential could still
-            // resume the login.
-            let logs_out = request.method == "DELETE" && &*request.path == "/v1/session";
-            return Err(if logs_out { self.tokens.cookie(request).delete(response) } else { response });
-        };
+        let session = client.and_then(|conn| self.sessions.get_mut(&conn)).ok_or_else(login::no_session)?;
         session.used_at = at.now;
         let conn = session.conn;
-        match routes::plan(at, conn, request, service)? {
+        match routes::plan(conn, request, service)? {
             Plan::Now(response) => return Ok(Some(response)),
             Plan::Do(requests, answer) => {
                 self.add(at, conn, Job::new(exchange, requests, answer), service)?;
             }
-            Plan::Act(action, answer) => self.add(at, conn, Job::of(exchange, action, answer), service)?,
+            Plan::Act(action, answer) => self.add(at, conn, Job::of(exchange, [action], answer), service)?,
             Plan::Post(say, id) => {
                 self.add(at, conn, Job::new(exchange, [say], Answer::Posted(id)), service)?;
             }
@@ -287,14 +293,19 @@ impl WebFrontEnd {
                     return Err(HttpResponse::error(429, why).not_a_refusal());
                 }
                 session.streams.insert(exchange);
+                session.is_page |= request.header("authorization").is_none();
                 let after = request.header("last-event-id").map(str::to_owned);
                 let response = session.begin_stream(after.or_else(|| request.param("after")).as_deref());
                 self.open.insert(exchange, conn);
                 return Ok(Some(response));
             }
-            Plan::End => {
-                self.end(at, conn, "The session has ended", service);
-                return Ok(Some(self.tokens.cookie(request).delete(HttpResponse::empty(204))));
+            Plan::Export => {
+                if session.export.is_some_and(|earlier| self.open.contains_key(&earlier)) {
+                    return Err(HttpResponse::error(429, "this session's last export is still running")
+                        .not_a_refusal());
+                }
+                session.export = Some(exchange);
+                self.add(at, conn, export::job(exchange, true), service)?;
             }
         }
         Ok(None)
@@ -333,6 +344,9 @@ impl WebFrontEnd {
             session.jobs.extend(search);
             let Some(mut job) = session.current.take().or_else(|| session.jobs.pop_front()) else { return };
             if let Answer::Search(_) = job.answer {
+                if !self.open.contains_key(&job.exchange) {
+                    continue;
+                }
                 if self.searches.defers(conn) {
                     return session.jobs.push_front(job);
                 }
@@ -344,8 +358,11 @@ impl WebFrontEnd {
             };
             let nick = session.nick.clone().unwrap_or_default();
             let mut events = Events::default();
-            let progress = match again.map_or_else(|| job.step(at, conn, &nick, service), Step::Respond) {
-                Step::Request(request) => service.request(at, conn, request, &mut events),
+            let progress = match again.map_or_else(|| job.step(conn, &nick, service), Step::Respond) {
+                Step::Request(request) => match &job.answer {
+                    Answer::Posted(Some(key)) => service.post(at, conn, request, key, &mut events),
+                    _ => service.request(at, conn, request, &mut events),
+                },
                 Step::Act(action) => service.act(at, conn, action, &mut events),
                 Step::Respond(response) => {
                     self.answer(at, conn, job, response, service);
@@ -363,9 +380,12 @@ impl WebFrontEnd {
         at: Moment,
         conn: Conn,
         job: Job,
-        response: HttpResponse,
+        mut response: HttpResponse,
         service: &mut dyn Service,
     ) {
+        if let Answer::Export = job.answer {
+            return self.send_export(at, (conn, job.exchange), response, service);
+        }
         let has_left = self.open.remove(&job.exchange).is_none();
         let is_done = response.status < 300;
         match job.answer {
@@ -381,6 +401,10 @@ impl WebFrontEnd {
             Answer::Session { .. } if has_left || !is_done => {
                 self.end(at, conn, "The login was not completed", service);
             }
+            Answer::Session { token, cookie, .. } => {
+                response = cookie.set(response, token.expose(), self.credential(conn, service).as_ref());
+            }
+            Answer::LoggedOut(_) => self.end_login(at, conn, service),
             _ => {}
         }
         let response = response.with_header("cache-control", "no-store");
@@ -395,10 +419,10 @@ impl WebFrontEnd {
             self.open.remove(&to);
             self.output.push(NetworkRequest::HttpBody { to, bytes: bytes.clone(), last: true });
         }
-        for job in session.current.into_iter().chain(session.jobs) {
-            if self.open.remove(&job.exchange).is_some() {
-                let response = HttpResponse::error(401, format!("the session has ended: {why}"));
-                self.output.push(NetworkRequest::Respond { to: job.exchange, response });
+        let pending = session.current.into_iter().chain(session.jobs).map(|job| job.exchange);
+        for exchange in pending.chain(session.export) {
+            if self.open.contains_key(&exchange) {
+                self.fail(exchange, HttpResponse::error(401, format!("the session has ended: {why}")));
             }
         }
         let mut events = Events::default();

@@ -132,7 +132,7 @@ fn bans_and_blocks_survive_a_restart_an_export_and_an_import_into_a_sharded_chat
     let import = || {
         let options =
             ["--nodes", "grid.json", "--passwords", "passwords", "--rename", "bob=rob", "--merge", "bob"];
-        chat(&["import"]).arg(&exported).args(options).current_dir(folder).run().ok()
+        chat(&["import", "--all-users"]).arg(&exported).args(options).current_dir(folder).run().ok()
     };
     import();
     let file = folder.join("grid.json");

@@ -4,7 +4,7 @@ mod connections;
 mod database;
 mod writers;
 
-use ovid::wire::proto::{Route, SearchRequest, route};
+use ovid::wire::proto::{MessagesRequest, Route, SearchRequest, route};
 use serde_json::json;
 
 use self::database::{PASSWORD, Postgres};
@@ -21,6 +21,23 @@ fn search(client: &mut Client, words: &str) -> Vec<String> {
     let answer = client.ask(Route { search, ..Route::default() }).expect("the server is running");
     assert!(answer.history_end.is_some(), "{answer:?}");
     messages_of(answer).into_iter().map(|message| message.payload).collect()
+}
+
+/// Follows a search's cursors to the last match.
+fn search_all(client: &mut Client, words: &str) -> Vec<String> {
+    let search = SearchRequest { words: words.to_owned(), conversation: None, limit: Some(100) };
+    let (mut all, mut payload) = (Vec::new(), None);
+    loop {
+        let request = Route { search: Some(search.clone()), payload, ..Route::default() };
+        let answer = client.ask(request).expect("the server is running");
+        let Some(route::Payload::MessagesResponse(page)) = answer.payload else { panic!("{answer:?}") };
+        let rest = MessagesRequest { id: page.id().to_owned(), ..MessagesRequest::default() };
+        all.extend(page.messages.into_iter().map(|message| message.payload));
+        if answer.history_end.is_some_and(|end| !end.more) {
+            return all;
+        }
+        payload = Some(route::Payload::MessagesRequest(rest));
+    }
 }
 
 fn wait_for_status(nodes: &Nodes, part: &str) {
@@ -74,6 +91,7 @@ fn the_archive_follows_a_chat_through_crashes_and_serves_its_searches() {
     postgres.rows("BEGIN; LOCK logs IN SHARE MODE");
     ann.post_many("bob", 2001..=2002);
     assert_eq!(search(&mut ann, "message"), texts((1953..=2002).rev()));
+    assert_eq!(search_all(&mut ann, "message"), texts((1..=2002).rev()));
 
     postgres.crash();
     ann.post_many("bob", 2003..=2500);

@@ -16,7 +16,7 @@ use crate::support::Run;
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/chat/export.jsonl");
 
 fn import(nodes: &Nodes) -> Command {
-    let (mut command, file) = (chat(&["import", "--format", "jsonl", FILE]), nodes.write());
+    let (mut command, file) = (chat(&["import", "--format", "jsonl", "--all-users", FILE]), nodes.write());
     command.arg("--nodes").arg(&file).arg("--passwords").arg(file.with_file_name("passwords"));
     command
 }
@@ -69,7 +69,8 @@ fn an_import_into_a_sharded_chat_can_be_exported_from_any_box() {
     grown.reload(r#""shards": 3"#);
     Client::log_in(&grown.at[1], "bob", &[]);
     Client::log_in(&grown.at[0], "ann", &[]).post_all("bob", [1]);
-    let mut import = chat(&["import", FILE, "--nodes", "grid.json", "--merge", "ann", "--merge", "bob"]);
+    let mut import =
+        chat(&["import", FILE, "--all-users", "--nodes", "grid.json", "--merge", "ann", "--merge", "bob"]);
     expect(import.current_dir(grown.boxes.folder()), true, "conversations: 6, messages: 8");
     let of_bob = |at: &str| lines(export("bob", &["--server", at, "--user", "bob"]));
     let before = of_bob(&grown.at[3]);

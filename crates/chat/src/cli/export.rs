@@ -1,7 +1,6 @@
 //! `ovid chat export`: writes the contents of a chat as JSON Lines, for use by other programs.
 
 mod folder;
-pub(super) mod lines;
 mod output;
 mod password;
 mod running_server;
@@ -14,14 +13,12 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
-use data_encoding::HEXLOWER;
 use indicatif::HumanCount;
 use ovid_agent::text::{print_note, printable};
-use ovid_irc::wire::time_of;
 use ovid_server::cli::unix_time;
 
-use self::lines::{FORMAT, Head, Line, VERSION};
 use self::output::Output;
+use crate::export::Line;
 
 #[derive(Debug, Args)]
 pub struct ExportArgs {
@@ -67,13 +64,7 @@ pub(super) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns the header line. `user` is set if the export contains only that user's data.
 fn head(cluster: Option<&[u8]>, user: Option<&str>) -> Line {
-    Line::Export(Head {
-        format: FORMAT.to_owned(),
-        version: VERSION,
-        time: time_of(u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)),
-        cluster: cluster.map(|identity| HEXLOWER.encode(identity)),
-        user: user.map(str::to_owned),
-    })
+    Line::head(u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX), cluster, user)
 }
 
 /// Completes the output. Then prints any notes about missing data, and a summary, to standard error.

@@ -20,11 +20,14 @@ pub struct InitArgs {
 
 pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let path = args.path.display();
+    // Clients know the first secret, so it must not be the one that lets other clusters fetch messages.
     let secret = HEXLOWER.encode(&random_bytes()?[..16]);
+    let cluster_secret = HEXLOWER.encode(&random_bytes()?[..16]);
     let text = format!(
         r#"{{
   "groupTag": "chat",
   "secret": "{secret}",
+  "clusterSecret": "{cluster_secret}",
   "accounts": {{"registration": "invitation", "passwordLengthMin": 8, "groupInvitations": true}},
   "nodes": [
     {{"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201}},
@@ -34,7 +37,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
 }}
 "#
     );
-    // The file contains the secret, so only its owner may read it.
+    // The file contains the secrets, so only its owner may read it.
     match ovid_agent::private::file().create_new(true).open(&args.path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             bail!("{path} already exists and was not changed; give another file name")

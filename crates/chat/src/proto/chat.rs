@@ -61,7 +61,8 @@ pub struct Route {
     #[prost(message, optional, tag = "114")]
     pub account: ::core::option::Option<Account>,
     /// Client: searches the messages that the user may read. The server replies with a MessagesResponse,
-    /// newest message first. `historyEnd.more` says whether there may be further matches.
+    /// newest message first. `historyEnd.more` says whether there may be further matches. To get them,
+    /// repeat the search with a MessagesRequest whose `id` is that of the MessagesResponse.
     #[prost(message, optional, tag = "115")]
     pub search: ::core::option::Option<SearchRequest>,
     #[prost(oneof = "route::Payload", tags = "3, 4, 5, 6, 7, 8, 9")]

@@ -7,6 +7,7 @@
 //! **Invariants.**
 //! - A ban, a deletion or a password reset ends the user's sessions on each server that applies it, and the
 //!   user's tokens never become valid again.
+//! - A logout does the same for one token and the sessions that have used it.
 //! - An invitation code admits at most as many users as it was issued for. The log holds only its hash.
 //! - A user who has blocked a name gets no direct message and no invitation from that name.
 
@@ -46,8 +47,8 @@ pub(super) struct AccountSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CodeHash([u8; 32]);
 
-/// A command that needs [feature level](super::change::FEATURE_LEVEL) 2. An admin's commands are idempotent,
-/// because they are retried if their outcome is unknown.
+/// A command that needs a [feature level](super::Change::feature_level) above 1. An admin's commands are
+/// idempotent, because they are retried if their outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AccessCommand {
     /// Registers a user if the registration mode admits them and the name is free, ignoring case.
@@ -106,6 +107,11 @@ pub(crate) enum AccessCommand {
     Import {
         restrictions: Vec<Restriction>,
     },
+    /// Revokes the user's token that expires at this time.
+    LogOut {
+        user: UserId,
+        until_ms: u64,
+    },
 }
 
 /// A ban or a block in an imported file.
@@ -144,6 +150,7 @@ encoded! {
         10 => ResetPassword { user, hash },
         11 => Delete { user },
         12 => Import { restrictions },
+        13 => LogOut { user, until_ms },
     }
 }
 
@@ -154,6 +161,13 @@ impl CodeHash {
     }
 }
 
+/// Whether URLs take this name for a relative path (RFC 3986, section 5.2.4). Servers refuse it for new users
+/// and groups. The replicated state accepts it, because logs of earlier versions may contain it.
+pub(crate) fn is_dot_segment(name: &str) -> bool {
+    matches!(name, "." | "..")
+}
+
+pub(crate) const DOT_SEGMENT: &str = "a name cannot be . or .., because no URL can contain it";
 /// The error for a command above the log's feature level.
 pub(super) const NOT_UPGRADED: &str =
     "this feature is not available until all servers of the chat have been upgraded and are running together";

@@ -4,7 +4,7 @@
 use ovid_agent::WireError;
 use ovid_agent::codec::{Encoded, Reader};
 
-use super::{AccessCommand, Command, Record};
+use super::{AccessCommand, Command, MessageKey, Record, UserId};
 
 /// A [`Record`] of any feature level.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,43 +20,68 @@ pub(crate) struct LogRecord {
 pub(crate) enum Change {
     Chat(Command),
     Access(AccessCommand),
+    /// A command that posts a message, unless a message with this key was posted before.
+    Keyed(MessageKey, Command),
 }
 
 impl LogRecord {
     pub(crate) fn encode(self) -> Vec<u8> {
         let Self { life, number, at_ms, change } = self;
+        let head = |format: u8| (format, life.to_be_bytes(), number, at_ms).encoded();
         match change {
             Change::Chat(command) => Record { life, number, at_ms, command }.encode(),
-            Change::Access(command) => {
-                let mut bytes = (ACCESS_FORMAT, life.to_be_bytes(), number, at_ms).encoded();
-                command.put(&mut bytes);
-                bytes
-            }
+            Change::Access(command) => [head(ACCESS_FORMAT), command.encoded()].concat(),
+            Change::Keyed(key, command) => [head(KEYED_FORMAT), (key, command).encoded()].concat(),
         }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        let [ACCESS_FORMAT, rest @ ..] = bytes else {
+        let [format @ (ACCESS_FORMAT | KEYED_FORMAT), rest @ ..] = bytes else {
             let Record { life, number, at_ms, command } = Record::decode(bytes)?;
             return Ok(Self { life, number, at_ms, change: command.into() });
         };
         let mut reader = Reader::copying(rest);
         let (life, number, at_ms) = (reader.word()?, reader.read()?, reader.read()?);
-        Ok(Self { life, number, at_ms, change: Change::Access(reader.read_all()?) })
+        let change = if *format == KEYED_FORMAT {
+            Change::Keyed(reader.read()?, reader.read_all()?)
+        } else {
+            Change::Access(reader.read_all()?)
+        };
+        Ok(Self { life, number, at_ms, change })
     }
 }
 
 impl Change {
+    pub(super) fn with_key(key: Option<MessageKey>, command: Command) -> Self {
+        match key {
+            Some(key) => Self::Keyed(key, command),
+            None => Self::Chat(command),
+        }
+    }
+
     pub(super) fn command(&self) -> Option<&Command> {
         match self {
-            Self::Chat(command) => Some(command),
+            Self::Chat(command) | Self::Keyed(_, command) => Some(command),
             Self::Access(_) => None,
         }
     }
 
+    pub(super) fn key(&self) -> Option<MessageKey> {
+        if let Self::Keyed(key, _) = self { Some(*key) } else { None }
+    }
+
+    /// The user who logs out with this command, if any.
+    pub(super) fn logout(&self) -> Option<UserId> {
+        if let Self::Access(AccessCommand::LogOut { user, .. }) = self { Some(*user) } else { None }
+    }
+
     /// The lowest feature level of the log at which this command may be proposed.
     pub(super) fn feature_level(&self) -> u8 {
-        self.command().map_or(FEATURE_LEVEL, Command::feature_level)
+        match self {
+            Self::Chat(command) => command.feature_level(),
+            Self::Keyed(..) | Self::Access(AccessCommand::LogOut { .. }) => WEB_LEVEL,
+            Self::Access(_) => ACCESS_LEVEL,
+        }
     }
 }
 
@@ -80,9 +105,15 @@ pub(crate) fn is_log_metadata(bytes: &[u8]) -> bool {
 }
 
 /// The highest feature level that this version supports.
-pub(super) const FEATURE_LEVEL: u8 = 2;
+pub(super) const FEATURE_LEVEL: u8 = WEB_LEVEL;
+/// The level of administration, invitations and blocks.
+pub(super) const ACCESS_LEVEL: u8 = 2;
+/// The level of logouts and idempotency keys.
+pub(super) const WEB_LEVEL: u8 = 3;
 /// The first byte of a record that holds an [`AccessCommand`].
 const ACCESS_FORMAT: u8 = 3;
+/// The first byte of a record that holds a [`MessageKey`] and a [`Command`].
+const KEYED_FORMAT: u8 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -117,6 +148,7 @@ mod tests {
             ("090301".into(), AccessCommand::Ban { user, is_banned: true }),
             ("0a03026162".into(), AccessCommand::ResetPassword { user, hash: name() }),
             ("0b03".into(), AccessCommand::Delete { user }),
+            ("0d03ac02".into(), AccessCommand::LogOut { user, until_ms: 300 }),
             (
                 format!("0c01{}{}00", "01".repeat(16), "02".repeat(16)),
                 AccessCommand::Import { restrictions: vec![restriction] },
@@ -129,5 +161,20 @@ mod tests {
             assert_eq!(LogRecord::decode(&bytes), Ok(record));
             assert!(LogRecord::decode(&bytes[..bytes.len() - 1]).is_err());
         }
+    }
+
+    #[test]
+    fn the_bytes_of_keyed_records_stay_the_same() {
+        let (from, payload) = (UserId(3), bytes::Bytes::from_static(b"hi"));
+        let key = MessageKey::new(from, "id", "bob", "hi");
+        let to = super::super::Target::User(UserId(2));
+        let post = Command::Post { from, to, client: None, timestamp: String::new(), payload };
+        let record = LogRecord { life: 0x0102, number: 3, at_ms: 300, change: Change::Keyed(key, post) };
+        let bytes = bytes::Bytes::from(record.clone().encode());
+        assert_eq!(
+            format!("{bytes:x}"),
+            "04000000000000010203ac0230346d70b9b4a9922b8fed68afe47424040300020000026869"
+        );
+        assert_eq!(LogRecord::decode(&bytes), Ok(record));
     }
 }

@@ -23,9 +23,12 @@ pub(super) fn adds_data(record: &[u8]) -> Option<u64> {
                 | Command::Import { .. }
                 | Command::ImportPart { .. }
                 | Command::Shard(ShardCommand::Post(_) | ShardCommand::Import(_))
-        ) | Change::Access(
-            AccessCommand::Register { .. } | AccessCommand::CreateGroup { .. } | AccessCommand::Invite { .. }
-        )
+        ) | Change::Keyed(..)
+            | Change::Access(
+                AccessCommand::Register { .. }
+                    | AccessCommand::CreateGroup { .. }
+                    | AccessCommand::Invite { .. }
+            )
     )
     .then_some(number)
 }

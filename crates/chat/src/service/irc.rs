@@ -14,6 +14,7 @@
 //! display, so unread messages are not pushed to them. And leaving a channel removes the user from the group.
 
 mod access;
+mod export;
 mod former;
 mod login;
 mod names;

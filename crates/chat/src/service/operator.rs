@@ -14,7 +14,6 @@ use serde_json::json;
 
 pub(crate) use self::admin::{AdminStatus, UserStatus};
 use super::access::NOT_UPGRADED;
-use super::change::FEATURE_LEVEL;
 use super::file_import::Destination;
 use crate::service::front::Turn;
 use crate::service::settings::Settings;
@@ -76,11 +75,11 @@ impl Operator {
                 Some(part) => return self.propose(turn, Command::ImportPart { part }.into(), request),
                 None => None,
             },
-            ["admin", "apply", _] if feature_level < FEATURE_LEVEL => {
-                Some(format!("error level {NOT_UPGRADED}"))
-            }
-            ["admin", "apply", command] => match of_word(command) {
-                Some(command) => return self.propose(turn, Change::Access(command), request),
+            ["admin", "apply", command] => match of_word(command).map(Change::Access) {
+                Some(change) if change.feature_level() > feature_level => {
+                    Some(format!("error level {NOT_UPGRADED}"))
+                }
+                Some(change) => return self.propose(turn, change, request),
                 None => None,
             },
             ["admin", ref rest @ ..] => {

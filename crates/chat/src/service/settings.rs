@@ -186,7 +186,8 @@ impl Default for LimitsAttr {
         Self {
             payload_bytes_max: limits.payload_bytes_max,
             unread_max: limits.unread_max,
-            history_max: limits.history_max,
+            // No message is dropped unless the operator asks for it.
+            history_max: u64::MAX,
             users_max: limits.users_max,
             conversations_max: limits.conversations_max,
             members_max: limits.members_max,
@@ -240,7 +241,10 @@ mod tests {
     fn defaults_apply_and_errors_name_the_attribute() {
         let attrs: Attrs = serde_json::from_str(r#"{"clients": "127.0.0.1:4001"}"#).expect("an object");
         let settings = Settings::configure(&mut Setup::new("m", &attrs, &[], 1)).expect("valid settings");
-        assert_eq!((settings.advertise, settings.limits), (None, Limits::default()));
+        assert_eq!(
+            (settings.advertise, settings.limits),
+            (None, Limits { history_max: u64::MAX, ..Limits::default() })
+        );
         assert_eq!(error("{}"), "attrs.clients: is required but missing");
         assert!(error(r#"{"clients": "here"}"#).contains("such as 127.0.0.1:4001"));
         assert!(error(r#"{"clients": "127.0.0.1:1", "advertise": "chat"}"#).contains("host:port"));

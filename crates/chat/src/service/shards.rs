@@ -24,7 +24,8 @@
 //!   whether the original was accepted there.
 //! - A log-in waits until the view has everything that any shard had committed when the log-in arrived.
 //! - The directory's leader chooses one front to write the archive. The database fences off any other writer.
-//! - A front proposes records of feature level 2 only if the directory's log and all fronts support them.
+//! - A front proposes records of feature level 2 only if the directory's log and all fronts support them,
+//!   and those of level 3 only if the other shards' logs do too.
 //! - The number of shards grows only after all new shards have responded to a front.
 
 mod feed;

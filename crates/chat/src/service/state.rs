@@ -34,7 +34,9 @@ mod digest;
 mod file_import;
 mod guests;
 mod imports;
+mod keys;
 mod limits;
+mod logouts;
 mod lookups;
 mod membership;
 mod names;
@@ -63,6 +65,8 @@ pub(super) use self::guests::HASH_UNKNOWN;
 pub use self::guests::Home;
 use self::imports::Imports;
 pub use self::imports::Progress;
+pub(crate) use self::keys::MessageKey;
+pub(super) use self::keys::Original;
 pub use self::limits::Limits;
 pub(super) use self::limits::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
 pub use self::outcome::{Effect, GroupChange, Outcome, Refused};
@@ -226,6 +230,7 @@ pub struct State {
     /// During a restore, the conversations of the users whose rows are still to come.
     memberships: SortedMap<UserId, SortedSet<ConversationId>>,
     clients: Clients,
+    keys: keys::Keys,
     imports: Imports,
     from_files: SortedMap<SourceKey, file_import::FromFile>,
     pages: Pages,

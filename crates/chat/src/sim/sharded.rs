@@ -60,7 +60,7 @@ impl Scenario for ShardedScenario {
 }
 
 pub(super) struct ShardedChat {
-    chat: Chat,
+    pub(super) chat: Chat,
     /// The number of shards at the beginning.
     pub(super) begins_with: u32,
     /// The fronts, and the members of the first shard, that have loaded the configuration with all shards.
@@ -134,7 +134,9 @@ impl ShardedChat {
             "password": {"memory_kib": 8, "passes": 1},
             "limits": {"open_bytes_max": self.chat.setting.open_bytes_max},
         });
-        serde_json::from_value(attrs).expect("an object")
+        let mut attrs = serde_json::from_value(attrs).expect("an object");
+        self.chat.setting.add_gateways(peer, &mut attrs);
+        attrs
     }
 
     fn member(&self, peer: Peer, shard: u32, setup: Setup<'_>, seed: u64) -> Server {

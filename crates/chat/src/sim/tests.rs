@@ -2,6 +2,8 @@
 //! that each have one injected bug.
 
 mod bugs;
+mod clients;
+mod history;
 mod irc;
 
 use std::time::Duration;

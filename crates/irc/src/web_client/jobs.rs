@@ -4,20 +4,23 @@
 use std::collections::VecDeque;
 
 use ovid_agent::sorted::SortedMap;
-use ovid_agent::{Conn, Exchange, HttpResponse, Secret, SecretText};
+use ovid_agent::{Conn, Exchange, HttpResponse, SecretText};
 
+use super::login::{not_revoked, unauthorized};
 use super::search::{self, Search};
 use super::session;
 use super::tokens::Cookie;
 use super::views::{ChannelView, ConversationView, MemberView, MessageView, PersonView};
-use crate::{Action, Event, Moment, Request, Service};
+use crate::page::Page;
+use crate::{Action, Event, POSTED_BEFORE, Request, Service};
 
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) exchange: Exchange,
     /// The requests that remain to be executed.
     pub(super) requests: VecDeque<Request>,
-    pub(super) action: Option<Action>,
+    /// The actions that remain to be executed before the requests.
+    pub(super) actions: VecDeque<Action>,
     /// The service's replies so far.
     pub(super) replies: Vec<Event>,
     pub(super) answer: Answer,
@@ -30,9 +33,11 @@ pub(super) enum Answer {
     Session {
         token: SecretText,
         cookie: Cookie,
-        /// The credential, if the session resumes an earlier login.
-        resumed: Option<Secret>,
+        /// Whether the session resumes an earlier login.
+        is_resumed: bool,
     },
+    /// The session ends, and this cookie is deleted.
+    LoggedOut(Cookie),
     /// The current state of the session's user.
     Own,
     /// Like `Own`, but the session ends.
@@ -45,6 +50,7 @@ pub(super) enum Answer {
     Conversations,
     Messages {
         with_person: bool,
+        page: Page,
     },
     /// The posted message. The field is the client's idempotency key.
     Posted(Option<String>),
@@ -53,6 +59,8 @@ pub(super) enum Answer {
     Search(Box<Search>),
     /// The results from the service's search index.
     Found,
+    /// A part of the user's data.
+    Export,
     Nothing,
 }
 
@@ -66,30 +74,41 @@ pub(super) enum Step {
 
 impl Job {
     pub(super) fn new(exchange: Exchange, requests: impl Into<VecDeque<Request>>, answer: Answer) -> Self {
-        Self { exchange, requests: requests.into(), action: None, replies: Vec::new(), answer }
+        Self { exchange, requests: requests.into(), actions: VecDeque::new(), replies: Vec::new(), answer }
     }
 
-    pub(super) fn of(exchange: Exchange, action: Action, answer: Answer) -> Self {
-        Self { action: Some(action), ..Self::new(exchange, [], answer) }
+    pub(super) fn of(exchange: Exchange, actions: impl Into<VecDeque<Action>>, answer: Answer) -> Self {
+        Self { actions: actions.into(), ..Self::new(exchange, [], answer) }
     }
 
     /// Advances the job after the replies to its most recent request have arrived. `nick` is the client's
     /// nickname.
-    pub(super) fn step(&mut self, at: Moment, client: Conn, nick: &str, service: &dyn Service) -> Step {
+    pub(super) fn step(&mut self, client: Conn, nick: &str, service: &dyn Service) -> Step {
+        let is_unsupported = |event: &Event| matches!(event, Event::Numeric { code: 421, .. });
         let error = self.replies.iter().find_map(error);
         match (&mut self.answer, error) {
-            // A search of all conversations continues even if one of them is unreadable.
-            (Answer::Search(search), error) if error.is_none() || search.is_in_all() => {
-                return search.step(at, std::mem::take(&mut self.replies));
+            // A search of all conversations continues if the user has left one of them meanwhile.
+            (Answer::Search(search), error)
+                if error.as_ref().is_none_or(|it| it.status == 404 && search.is_in_all()) =>
+            {
+                return search.step(std::mem::take(&mut self.replies));
             }
             // A direct conversation without messages is empty, not an error.
-            (Answer::Messages { with_person: true }, Some(HttpResponse { status: 404, .. })) | (_, None) => {}
-            (Answer::Session { cookie, resumed: Some(_), .. }, Some(error)) if error.status == 403 => {
-                return Step::Respond(cookie.delete(error));
+            (Answer::Messages { with_person: true, .. }, Some(HttpResponse { status: 404, .. }))
+            | (_, None) => {}
+            // The service has no logins to revoke.
+            (Answer::LoggedOut(_), _) if self.replies.iter().any(is_unsupported) => {}
+            (Answer::Session { cookie, is_resumed: true, .. } | Answer::LoggedOut(cookie), Some(error))
+                if error.status == 403 =>
+            {
+                return Step::Respond(cookie.delete(unauthorized(error)));
+            }
+            (Answer::LoggedOut(cookie), Some(error)) => {
+                return Step::Respond(cookie.delete(not_revoked(&error)));
             }
             (_, Some(error)) => return Step::Respond(error),
         }
-        if let Some(action) = self.action.take() {
+        if let Some(action) = self.actions.pop_front() {
             return Step::Act(action);
         }
         match self.requests.pop_front() {
@@ -100,30 +119,37 @@ impl Job {
 
     fn respond(&mut self, client: Conn, nick: &str, service: &dyn Service) -> HttpResponse {
         match &self.answer {
-            Answer::Session { token, cookie, resumed } => {
-                let (own, token) = (own(client, nick, service), token.expose());
-                let begin = session::event_id(client, 0);
-                let session = serde_json::json!({ "token": token, "own": own, "events": begin });
-                // Reuse the old credential when resuming, since a new one would extend the login's lifetime.
-                let credential = resumed.clone().or_else(|| service.credential(client));
-                cookie.set(HttpResponse::json(&session).with_status(201), token, credential.as_ref())
+            Answer::Session { token, .. } => {
+                let (own, begin) = (own(client, nick, service), session::event_id(client, 0));
+                let session = serde_json::json!({ "token": token.expose(), "own": own, "events": begin });
+                HttpResponse::json(&session).with_status(201)
             }
+            Answer::LoggedOut(cookie) => cookie.delete(HttpResponse::empty(204)),
             Answer::Own | Answer::PasswordChanged => HttpResponse::json(&own(client, nick, service)),
             Answer::Channel(name) => channel(client, name, service),
             Answer::Joined(name) => self.joined(client, nick, name, service),
             Answer::Channels => channels(client, service),
             Answer::Conversations => HttpResponse::json(&conversations(client, &self.replies, service)),
-            Answer::Messages { .. } => {
+            Answer::Messages { page, .. } => {
                 let items = self.replies.iter().find_map(|event| match event {
-                    Event::History { items, .. } => Some(items),
+                    Event::History { items, .. } => Some(&items[..]),
                     _ => None,
                 });
-                let messages = with_delivery(client, items.into_iter().flatten(), service);
-                HttpResponse::json(&serde_json::json!({ "messages": messages }))
+                let (items, more) = page.select(items.unwrap_or_default());
+                let messages = with_delivery(client, items, service);
+                HttpResponse::json(&serde_json::json!({ "messages": messages, "more": more }))
             }
-            Answer::Found => search::found(&self.replies),
+            Answer::Found => search::found(&self.replies, service.search_cursor(client).as_deref()),
             Answer::Posted(_) => match with_delivery(client, &self.replies, service).into_iter().next() {
-                Some(message) => HttpResponse::json(&message).with_status(201),
+                Some(message) => {
+                    let is_retry =
+                        |event: &Event| matches!(event, Event::Numeric { code: POSTED_BEFORE, .. });
+                    HttpResponse::json(&message).with_status(if self.replies.iter().any(is_retry) {
+                        200
+                    } else {
+                        201
+                    })
+                }
                 None => self.without_message(),
             },
             Answer::Invitation => HttpResponse::found(self.replies.iter().find_map(|event| match event {
@@ -132,7 +158,7 @@ impl Job {
                 }
                 _ => None,
             })),
-            Answer::Nothing | Answer::Search(_) => HttpResponse::empty(204),
+            Answer::Nothing | Answer::Search(_) | Answer::Export => HttpResponse::empty(204),
         }
     }
 
@@ -222,7 +248,6 @@ fn conversations(client: Conn, replies: &[Event], service: &dyn Service) -> Vec<
     last.retain(|name, _| !name.starts_with('#') || channels.contains_key(name));
     let mut all: Vec<_> = last.into_iter().collect();
     all.sort_by(|(one, one_ms), (other, other_ms)| other_ms.cmp(one_ms).then(one.cmp(other)));
-    all.truncate(CONVERSATIONS_MAX);
     let view = |(name, last_ms): (String, Option<u64>)| {
         let channel = channels.remove(&name);
         let is_online = || service.find(client, &name).is_some_and(|person| person.is_online);
@@ -271,6 +296,5 @@ pub(super) fn error(event: &Event) -> Option<HttpResponse> {
     Some(if status == 429 { response.not_a_refusal() } else { response })
 }
 
-const CONVERSATIONS_MAX: usize = 1000;
 /// The maximum number of channels or users in one response.
 pub(super) const LIST_MAX: usize = 2000;

@@ -25,7 +25,7 @@ pub(super) fn document() -> HttpResponse {
     paths(
         service, enter, change, leave, conversations, channels, channel, join, part, topic, invite, remove, people, person,
         channel_messages, channel_post, channel_redact, channel_read, messages, post, redact, read, search, events,
-        overview, found, new_invitation, block, unblock
+        overview, found, new_invitation, block, unblock, export
     ),
     components(schemas(ErrorView)),
     modifiers(&Token),
@@ -68,16 +68,20 @@ struct NewInvitationView {
 
 #[derive(Serialize, ToSchema)]
 struct MessagesView {
-    /// Oldest first.
+    /// Oldest first. There are fewer than the limit only if there are no more, or at 1 MiB of text.
     messages: Vec<MessageView>,
+    /// Whether there are more messages in the requested direction. For `around`, that is either direction.
+    more: bool,
 }
 
 #[derive(Serialize, ToSchema)]
 struct FoundView {
     /// Newest first.
     messages: Vec<MessageView>,
-    /// Whether all messages were searched.
+    /// Whether there are no further matches.
     complete: bool,
+    /// If the search is not complete, repeat it with this `cursor` for the next matches.
+    cursor: Option<String>,
 }
 
 /// Describe the service and its login requirements.
@@ -85,8 +89,9 @@ struct FoundView {
 fn service() {}
 
 /// Start a session. It expires after an hour without a request or an open stream, or when the server stops.
+/// Once a stream was opened with the cookie, as browsers do, it expires after 30 seconds instead.
 #[utoipa::path(post, path = "/v1/session", security(()), request_body = NewSession, responses(
-    (status = 201, body = SessionView), (status = 403, body = ErrorView), (status = 409, description = "The name is taken", body = ErrorView)
+    (status = 201, body = SessionView), (status = 401, description = "The login to resume has ended", body = ErrorView), (status = 403, body = ErrorView), (status = 409, description = "The name is taken", body = ErrorView)
 ))]
 fn enter() {}
 
@@ -94,9 +99,14 @@ fn enter() {}
 #[utoipa::path(patch, path = "/v1/session", request_body = OwnChanges, responses((status = 200, body = PersonView), (status = 400, body = ErrorView), (status = 403, description = "The old password is wrong", body = ErrorView)))]
 fn change() {}
 
-/// End the session.
-#[utoipa::path(delete, path = "/v1/session", responses((status = 204)))]
+/// End the session, and revoke its cookie.
+#[utoipa::path(delete, path = "/v1/session", responses((status = 204), (status = 503, description = "The session has ended, but the cookie may not be revoked", body = ErrorView)))]
 fn leave() {}
+
+/// Download your data as JSON Lines, if the service supports it. The last line of a whole file has the type
+/// `end`.
+#[utoipa::path(get, path = "/v1/export", responses((status = 200, body = String, content_type = "application/jsonl")))]
+fn export() {}
 
 /// Get your open invitations, the users that you have blocked, and the state of a peer-to-peer node.
 #[utoipa::path(get, path = "/v1/overview", responses((status = 200, body = OverviewView)))]
@@ -201,10 +211,10 @@ fn redact() {}
 #[utoipa::path(put, path = "/v1/people/{nick}/read", params(("nick" = String, Path)), request_body = ReadMark, responses((status = 204)))]
 fn read() {}
 
-/// Find the messages that contain all the given words, in one conversation or in all. The search stops after
-/// a few seconds.
+/// Find the messages that contain all the given words, in one conversation or in all. A response has fewer
+/// matches than the limit only if there are no more, or, in `ovid chat`, after 5 seconds or 768 KiB of text.
 #[utoipa::path(get, path = "/v1/search", params(
-    ("q" = String, Query), ("in" = Option<String>, Query, description = "A channel with its #, or a nickname"), ("limit" = Option<usize>, Query)
+    ("q" = String, Query), ("in" = Option<String>, Query, description = "A channel with its #, or a nickname"), ("limit" = Option<usize>, Query), ("cursor" = Option<String>, Query)
 ), responses((status = 200, body = FoundView)))]
 fn search() {}
 

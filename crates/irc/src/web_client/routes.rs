@@ -9,10 +9,11 @@ use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
 use super::jobs::{self, Answer, LIST_MAX};
-use super::search::Search;
+use super::search::{Query, Search};
 use super::views::{OverviewView, PersonView};
+use crate::page::Page;
 use crate::{
-    Accounts, Action, Admission, Entry, HistoryRequest, Kind, Moment, Part, Place, Request, Service, Tags,
+    Accounts, Action, Admission, Entry, HistoryRequest, Kind, Part, Place, Request, Service, Tags,
     is_channel, is_nick,
 };
 
@@ -25,8 +26,7 @@ pub(super) enum Plan {
     /// Posts a message, unless it was already posted with this idempotency key.
     Post(Request, Option<String>),
     Listen,
-    /// Ends the session.
-    End,
+    Export,
 }
 
 /// The credentials for a new session. `/v1/service` says which of them the service requires.
@@ -66,8 +66,8 @@ pub(super) struct NewMessage {
     /// `message` (the default), `notice` or `action`.
     #[serde(default)]
     pub(super) kind: NewKind,
-    /// An idempotency key of at most 64 bytes, chosen by the client. Within a session, a message that is
-    /// resent with the same id is posted only once.
+    /// An idempotency key of at most 64 bytes, chosen by the client. A message that is resent with the same
+    /// id is posted only once: in `ovid chat` through any server and session, and elsewhere within a session.
     pub(super) id: Option<String>,
 }
 
@@ -170,20 +170,16 @@ impl NewSession {
 const PASSWORD_BYTES_MAX: usize = 1024;
 const MESSAGES_MAX: usize = 100;
 const MESSAGES_DEFAULT: usize = 50;
+const SEARCH_WORDS_MAX: usize = 10;
 /// The maximum length of a topic or reason.
 const WORDS_BYTES_MAX: usize = 390;
 const ID_BYTES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 256;
 
 /// Routes a request. An error is the HTTP response to send.
-pub(super) fn plan(
-    at: Moment,
-    client: Conn,
-    request: &HttpRequest,
-    service: &dyn Service,
-) -> Result<Plan, HttpResponse> {
+pub(super) fn plan(client: Conn, request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
     let parts: Vec<String> = request.segments().iter().skip(1).map(|part| part.replace("%2F", "/")).collect();
-    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    let parts: Vec<&str> = parts.iter().map(|part| unescape_dots(part)).collect();
     let method = request.method.as_str();
     let one = |request, answer| Ok(Plan::Do([request].into(), answer));
     match (method, &*parts) {
@@ -212,12 +208,12 @@ pub(super) fn plan(
             Ok(Plan::Now(HttpResponse::json(&people)))
         }
         ("GET", ["people", name]) => Ok(Plan::Now(HttpResponse::found(jobs::own(client, name, service)))),
-        ("GET", ["search"]) => search(at, request, service),
+        ("GET", ["search"]) => search(request, service),
         ("GET", ["events"]) => Ok(Plan::Listen),
         ("GET", ["overview"]) => {
             Ok(Plan::Now(HttpResponse::json(&OverviewView::of(service.overview(client)))))
         }
-        ("DELETE", ["session"]) => Ok(Plan::End),
+        ("GET", ["export"]) => Ok(Plan::Export),
         ("PATCH", ["session"]) => change_own(request, service),
         (_, ["channels", name]) => channel(client, &channel_name(name, service)?, request, service),
         ("PUT", ["channels", name, "topic"]) => {
@@ -247,8 +243,16 @@ pub(super) fn plan(
     }
 }
 
+/// Clients remove the segments `.` and `..` from a URL, so a user with such a name is written `@.` or `@..`.
+fn unescape_dots(segment: &str) -> &str {
+    if matches!(segment, "@." | "@..") { &segment[1..] } else { segment }
+}
+
 fn is_path(parts: &[&str]) -> bool {
-    matches!(parts, ["conversations" | "channels" | "people" | "search" | "events" | "session" | "overview"])
+    matches!(
+        parts,
+        ["conversations" | "channels" | "people" | "search" | "events" | "session" | "overview" | "export"]
+    )
 }
 
 fn channel(
@@ -293,8 +297,9 @@ fn conversation(
                 }
             };
             let (limit, with_person) = (limit(request, MESSAGES_DEFAULT)?, !target.starts_with('#'));
-            let wanted = HistoryRequest { target, part, limit, events: false };
-            Ok(Plan::Do([Request::History(wanted)].into(), Answer::Messages { with_person }))
+            let mut wanted = HistoryRequest { target, part, limit, events: false };
+            let page = Page::widen(&mut wanted);
+            Ok(Plan::Do([Request::History(wanted)].into(), Answer::Messages { with_person, page }))
         }
         ("POST", ["messages"]) => post(target, request, service),
         ("DELETE", ["messages", id]) => {
@@ -345,16 +350,26 @@ fn post(to: String, request: &HttpRequest, service: &dyn Service) -> Result<Plan
     Ok(Plan::Post(Request::Say { to, kind, text: text.to_owned(), tags: Tags::new() }, id))
 }
 
-fn search(at: Moment, request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
-    let text = request.param("q").unwrap_or_default();
-    let only = request.param("in").filter(|name| !name.is_empty());
-    let search = Search::new(at.now, &text, only, limit(request, MESSAGES_DEFAULT)?);
-    let search =
-        search.ok_or_else(|| HttpResponse::error(400, "expected the search words in the parameter q"))?;
-    if service.has_index() {
-        return Ok(Plan::Do([search.into_request()].into(), Answer::Found));
+fn search(request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
+    let text = request.param("q").unwrap_or_default().to_lowercase();
+    let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
+    if !(1..=SEARCH_WORDS_MAX).contains(&words.len()) {
+        let why = format!("expected 1 to {SEARCH_WORDS_MAX} search words in the parameter q");
+        return Err(HttpResponse::error(400, why));
     }
-    Ok(Plan::Do(VecDeque::new(), Answer::Search(Box::new(search))))
+    let [only, cursor] = ["in", "cursor"].map(|name| request.param(name).filter(|value| !value.is_empty()));
+    let limit = limit(request, MESSAGES_DEFAULT)?;
+    if !service.has_index() {
+        let search = Search::new(Query { words, only, limit }, cursor.as_deref());
+        let search = search
+            .ok_or_else(|| HttpResponse::error(400, "the cursor is not one that a search has returned"))?;
+        return Ok(Plan::Do(VecDeque::new(), Answer::Search(Box::new(search))));
+    }
+    let words = words.join(" ");
+    Ok(match cursor {
+        Some(cursor) => Plan::Act(Action::ContinueSearch { words, only, limit, cursor }, Answer::Found),
+        None => Plan::Do([Request::Search { words, only, limit }].into(), Answer::Found),
+    })
 }
 
 fn change_own(request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {

@@ -1,128 +1,150 @@
-//! Message search without an index. A search scans the client's conversations from newest to oldest message,
-//! one page at a time, until it has enough results or reaches its time limit or page limit.
+//! Message search for a service without an index. A search reads one page of history at a time, always from
+//! the conversation that may have the newest remaining message, until it knows the newest matches.
 
-use std::collections::VecDeque;
-use std::time::Duration;
+use std::cmp::Reverse;
 
 use ovid_agent::HttpResponse;
-use ovid_agent::time::Time;
+use ovid_agent::sorted::SortedSet;
 
 use super::jobs::{Step, messages};
 use super::views::MessageView;
-use crate::{Event, HistoryRequest, Moment, Part, Place, Request};
+use crate::page::{Page, stamp_of};
+use crate::{Event, HistoryRequest, Part, Place, Request};
+
+/// What a client searches for.
+#[derive(Debug)]
+pub(super) struct Query {
+    /// The search words in lower case. Each must occur in a message's text or in its sender's name.
+    pub(super) words: Vec<String>,
+    /// The conversation to search, or `None` for all.
+    pub(super) only: Option<String>,
+    pub(super) limit: usize,
+}
 
 #[derive(Debug)]
 pub(super) struct Search {
-    /// The search words in lower case. Each must occur in a message's text or in its sender's name.
-    words: Vec<String>,
-    limit: usize,
-    is_in_all: bool,
-    /// The conversations that remain to be scanned, each with the id of the oldest message scanned so far.
-    ahead: VecDeque<(String, Option<String>)>,
-    reading: Option<String>,
-    found: Vec<MessageView>,
-    reads: usize,
-    until: Time,
+    query: Query,
+    start: Cursor,
+    /// Whether the conversations to scan are known.
+    has_targets: bool,
+    /// The conversations that remain to be scanned. Each has an upper bound of its remaining messages' times,
+    /// its name, and the id of the oldest message scanned so far.
+    ahead: SortedSet<(u64, String, Option<String>)>,
+    reading: Option<(String, Page)>,
+    /// The matches with their conversations, newest first.
+    found: Vec<(String, MessageView)>,
 }
 
-/// The number of messages per page. `READS_MAX` limits the number of pages per search.
+/// Where a search starts: at the matches of this time, without the first `skip` of them.
+#[derive(Clone, Copy, Debug)]
+struct Cursor {
+    time_ms: u64,
+    skip: usize,
+}
+
 const PAGE_SIZE: usize = 100;
-const READS_MAX: usize = 200;
-const TIME_MAX: Duration = Duration::from_secs(5);
-const WORDS_MAX: usize = 10;
 
 /// Builds the HTTP response from the service's replies to [`Request::Search`].
-pub(super) fn found(replies: &[Event]) -> HttpResponse {
+pub(super) fn found(replies: &[Event], cursor: Option<&str>) -> HttpResponse {
     let found = replies.iter().find_map(|event| match event {
         Event::Found { items, is_complete } => Some((messages(items), *is_complete)),
         _ => None,
     });
     let (messages, is_complete) = found.unwrap_or_default();
-    HttpResponse::json(&serde_json::json!({ "messages": messages, "complete": is_complete }))
+    HttpResponse::json(
+        &serde_json::json!({ "messages": messages, "complete": is_complete, "cursor": cursor }),
+    )
 }
 
 impl Search {
-    /// Creates a search in one conversation, or in all if `only` is `None`. Returns `None` if there are no
-    /// words.
-    pub(super) fn new(now: Time, text: &str, only: Option<String>, limit: usize) -> Option<Self> {
-        let words: Vec<String> =
-            text.to_lowercase().split_whitespace().take(WORDS_MAX).map(str::to_owned).collect();
-        (!words.is_empty()).then(|| Self {
-            words,
-            limit,
-            is_in_all: only.is_none(),
-            ahead: only.into_iter().map(|name| (name, None)).collect(),
+    /// Returns `None` if the cursor is malformed.
+    pub(super) fn new(query: Query, cursor: Option<&str>) -> Option<Self> {
+        let start = match cursor {
+            None => Cursor { time_ms: u64::MAX, skip: 0 },
+            Some(cursor) => {
+                let (time_ms, skip) = cursor.split_once('-')?;
+                Cursor { time_ms: time_ms.parse().ok()?, skip: skip.parse().ok()? }
+            }
+        };
+        let ahead = query.only.iter().map(|name| (start.time_ms, name.clone(), None)).collect();
+        Some(Self {
+            has_targets: query.only.is_some(),
+            query,
+            start,
+            ahead,
             reading: None,
             found: Vec::new(),
-            reads: 0,
-            until: now + TIME_MAX,
         })
     }
 
-    /// Converts the search into a request for a service that has an index.
-    pub(super) fn into_request(mut self) -> Request {
-        let only = self.ahead.pop_front().map(|(name, _)| name);
-        Request::Search { words: self.words.join(" "), only, limit: self.limit }
-    }
-
     pub(super) fn is_in_all(&self) -> bool {
-        self.is_in_all
+        self.query.only.is_none()
     }
 
     /// Handles the replies to the most recent request and returns the next step.
-    pub(super) fn step(&mut self, at: Moment, replies: Vec<Event>) -> Step {
+    pub(super) fn step(&mut self, replies: Vec<Event>) -> Step {
         for event in replies {
             match event {
-                Event::Targets(mut targets) => {
-                    targets.sort_by_key(|(_, at)| std::cmp::Reverse(*at));
-                    self.ahead = targets.into_iter().map(|(name, _)| (name.to_string(), None)).collect();
+                Event::Targets(targets) => {
+                    let bounded = targets.into_iter().map(|(name, at)| (at.min(self.start.time_ms), name));
+                    self.ahead = bounded.map(|(at, name)| (at, name.to_string(), None)).collect();
                 }
                 Event::History { items, .. } => self.scan_page(&items),
                 _ => {}
             }
         }
-        if self.reads == 0 && self.ahead.is_empty() {
-            self.reads += 1;
-            let all = Request::Targets { after_ms: 0, before_ms: u64::MAX, limit: usize::MAX };
-            return Step::Request(all);
+        if !std::mem::replace(&mut self.has_targets, true) {
+            return Step::Request(Request::Targets { after_ms: 0, before_ms: u64::MAX, limit: usize::MAX });
         }
-        let has_time = self.reads < READS_MAX && at.now < self.until;
-        let has_enough = self.found.len() >= self.limit;
-        match self.ahead.pop_front() {
-            // Even with enough results, read the first page of every conversation, since it may have newer
-            // matches.
-            Some((target, before)) if has_time && !(has_enough && before.is_some()) => {
-                self.reads += 1;
-                self.reading = Some(target.clone());
-                let part = before.map_or(Part::Latest(None), |id| Part::Before(Place::Id(id)));
-                Step::Request(Request::History(HistoryRequest {
-                    target,
-                    part,
-                    limit: PAGE_SIZE,
-                    events: false,
-                }))
-            }
-            rest => {
-                self.found.sort_by_key(|message| std::cmp::Reverse(message.time_ms));
-                self.found.truncate(self.limit);
-                let answer = serde_json::json!({ "messages": self.found, "complete": rest.is_none() });
-                Step::Respond(HttpResponse::json(&answer))
-            }
-        }
+        // The first match beyond the limit shows that there are more, and that older messages do not matter.
+        let surplus_ms = self.found.get(self.end()).map(|(_, message)| message.time_ms);
+        let Some((_, target, oldest)) = self.ahead.pop_last().filter(|(at, ..)| Some(*at) >= surplus_ms)
+        else {
+            return Step::Respond(self.response());
+        };
+        let until = self.start.time_ms.checked_add(1).map(Place::Time);
+        let part = oldest.map(Place::Id).or(until).map_or(Part::Latest(None), Part::Before);
+        let mut request = HistoryRequest { target: target.clone(), part, limit: PAGE_SIZE, events: false };
+        self.reading = Some((target, Page::widen(&mut request)));
+        Step::Request(Request::History(request))
+    }
+
+    /// The number of matches that earlier responses have returned.
+    fn skipped(&self) -> usize {
+        let tied = self.found.iter().take_while(|(_, message)| message.time_ms == self.start.time_ms);
+        tied.take(self.start.skip).count()
+    }
+
+    /// The index of the first match after the results.
+    fn end(&self) -> usize {
+        self.skipped() + self.query.limit
     }
 
     fn scan_page(&mut self, items: &[Event]) {
-        let all = messages(items);
-        // Queue this conversation's next page at the back, so that the conversations are scanned round-robin.
-        if let (Some(target), true) = (self.reading.take(), items.len() >= PAGE_SIZE)
-            && let Some(first) = all.iter().find_map(|message| message.id.clone())
+        let Some((target, page)) = self.reading.take() else { return };
+        let (items, has_more) = page.select(items);
+        if let Some(oldest) = items.first().and_then(stamp_of).filter(|stamp| has_more && stamp.id.is_some())
         {
-            self.ahead.push_back((target, Some(first)));
+            self.ahead.insert((oldest.time_ms, target.clone(), oldest.id.as_deref().map(str::to_owned)));
         }
         let has_words = |message: &MessageView| {
             let text = format!("{}\n{}", message.from, message.text).to_lowercase();
-            self.words.iter().all(|word| text.contains(word.as_str()))
+            self.query.words.iter().all(|word| text.contains(word.as_str()))
         };
-        self.found.extend(all.into_iter().filter(has_words));
+        self.found.extend(messages(items).into_iter().rev().filter(has_words).map(|it| (target.clone(), it)));
+        // The sort is stable, so messages with the same time keep the order of their conversation.
+        self.found.sort_by_cached_key(|(target, message)| (Reverse(message.time_ms), target.clone()));
+        self.found.truncate(self.start.skip.saturating_add(self.query.limit + 1));
+    }
+
+    fn response(&self) -> HttpResponse {
+        let upto_end = || self.found.iter().take(self.end()).map(|(_, message)| message);
+        let cursor = self.found.get(self.end()).map(|(_, next)| {
+            format!("{}-{}", next.time_ms, upto_end().filter(|it| it.time_ms == next.time_ms).count())
+        });
+        let messages: Vec<_> = upto_end().skip(self.skipped()).collect();
+        HttpResponse::json(
+            &serde_json::json!({ "messages": messages, "complete": cursor.is_none(), "cursor": cursor }),
+        )
     }
 }

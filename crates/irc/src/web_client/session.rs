@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
-use ovid_agent::{Conn, Exchange, HttpResponse};
+use ovid_agent::{Conn, Exchange, HttpResponse, Secret};
 
 use super::jobs::Job;
 
@@ -15,8 +15,12 @@ pub(super) struct Session {
     pub(super) conn: Conn,
     /// The nickname, once the login has completed.
     pub(super) nick: Option<Arc<str>>,
-    /// The digest of the credential with which this session resumed a login.
-    pub(super) login: Option<[u8; 32]>,
+    /// The service's credential for this login, and its digest.
+    pub(super) login: Option<(Secret, [u8; 32])>,
+    /// Whether a browser has opened an event stream. Its page keeps a stream open until it is closed.
+    pub(super) is_page: bool,
+    /// The request of the latest export.
+    pub(super) export: Option<Exchange>,
     /// The jobs (one per HTTP request) that are queued behind the current job.
     pub(super) jobs: VecDeque<Job>,
     pub(super) current: Option<Job>,
@@ -43,6 +47,8 @@ impl Session {
             conn,
             nick: None,
             login: None,
+            is_page: false,
+            export: None,
             jobs: VecDeque::new(),
             current: None,
             waits: false,

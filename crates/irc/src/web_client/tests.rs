@@ -138,7 +138,7 @@ fn messages_can_be_paginated_and_searched() {
     }
 
     let found = lab.get(&bob, "/v1/search?q=NUMBER+ann&limit=2");
-    assert_eq!((texts(&found), &found["complete"]), (vec!["number 9", "number 8"], &json!(true)));
+    assert_eq!((texts(&found), &found["complete"]), (vec!["number 9", "number 8"], &json!(false)));
     assert_eq!(texts(&lab.get(&ann, "/v1/search?q=number&in=bob")), ["Number ten"]);
     let carl = lab.enter("carl");
     assert_eq!(texts(&lab.get(&carl, "/v1/people/ann/messages")), [""; 0]);
@@ -157,6 +157,59 @@ fn messages_can_be_paginated_and_searched() {
     let mark = json!({ "id": id, "time_ms": last["messages"][0]["time_ms"] });
     assert_eq!(lab.ask(&bob, "PUT", "/v1/channels/tea/read", &mark).0, 204);
     assert_eq!(lab.get(&bob, "/v1/conversations")[1]["unread"], 2);
+}
+
+#[test]
+fn a_page_says_whether_there_is_more() {
+    let mut lab = Lab::with("{}");
+    let (ann, _) = (lab.enter("ann"), lab.enter("bob"));
+    let ids: Vec<Value> =
+        (0..6).map(|number| lab.post(&ann, "people/bob", &number.to_string())["id"].take()).collect();
+    let id = |number: usize| ids[number].as_str().expect("an id");
+    for (query, expected, more) in [
+        ("limit=6".to_owned(), "012345", false),
+        ("limit=5".to_owned(), "12345", true),
+        (format!("limit=2&before={}", id(2)), "01", false),
+        (format!("limit=2&before={}", id(3)), "12", true),
+        (format!("limit=2&after={}", id(3)), "45", false),
+        (format!("limit=2&after={}", id(2)), "34", true),
+        (format!("limit=4&around={}", id(5)), "2345", true),
+        (format!("limit=6&around={}", id(0)), "012345", false),
+    ] {
+        let page = lab.get(&ann, &format!("/v1/people/bob/messages?{query}"));
+        assert_eq!((texts(&page).concat().as_str(), &page["more"]), (expected, &json!(more)), "{query}");
+    }
+}
+
+#[test]
+fn the_cursors_of_a_search_lead_to_every_match_once() {
+    let mut lab = Lab::with("{}");
+    let ann = lab.enter("ann");
+    let others = ["bob", "cyd", "eve"];
+    for nick in others {
+        lab.enter(nick);
+    }
+    let mut sent = Vec::new();
+    for number in 0..40 {
+        // Many messages share their time.
+        lab.wait(u64::from(number % 7 == 0));
+        sent.push(format!("tea {number:02}"));
+        lab.post(&ann, &format!("people/{}", others[number % others.len()]), &sent[number]);
+    }
+    for limit in [1, 4, 40] {
+        let (mut found, mut cursor) = (Vec::new(), Some(String::new()));
+        while let Some(from) = cursor {
+            let page = lab.get(&ann, &format!("/v1/search?q=tea&limit={limit}&cursor={from}"));
+            cursor = page["cursor"].as_str().map(str::to_owned);
+            assert_eq!((texts(&page).len(), &page["complete"]), (limit, &json!(cursor.is_none())));
+            found.extend(texts(&page).into_iter().map(str::to_owned));
+        }
+        found.sort();
+        assert_eq!(found, sent);
+    }
+    for query in ["q=tea&cursor=x", "q=a+b+c+d+e+f+g+h+i+j+k"] {
+        assert_eq!(lab.ask(&ann, "GET", &format!("/v1/search?{query}"), &Value::Null).0, 400);
+    }
 }
 
 #[test]
@@ -308,10 +361,11 @@ fn a_service_without_the_optional_actions_refuses_them() {
         ("POST", "/v1/channels", json!({ "name": "family" })),
         ("POST", "/v1/channels/tea/invitations", Value::Null),
         ("PATCH", "/v1/session", json!({ "password": "new", "old_password": "old" })),
-        ("POST", "/v1/session", json!({ "resume": true })),
+        ("GET", "/v1/export", Value::Null),
     ] {
         assert_eq!(lab.ask(&ann, method, target, &body).0, 403, "{target}");
     }
+    assert_eq!(lab.ask(&ann, "POST", "/v1/session", &json!({ "resume": true })).0, 401);
     assert!(lab.say(bob, "SILENCE +ann")[0].contains(" 421 bob SILENCE "));
     assert!(lab.say(bob, "PASSWORD old new")[0].contains(" 421 bob PASSWORD "));
 }

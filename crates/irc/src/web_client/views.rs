@@ -35,6 +35,7 @@ pub(super) struct ServiceView {
 /// The information that a client shows next to its conversations. The events `overview` and `invited`
 /// announce changes.
 #[derive(Debug, Serialize, ToSchema)]
+#[expect(clippy::struct_excessive_bools, reason = "a service supports each action or not")]
 pub(super) struct OverviewView {
     /// Present only on a peer-to-peer node.
     connection: Option<ConnectionView>,
@@ -51,6 +52,8 @@ pub(super) struct OverviewView {
     writes_invitations: bool,
     /// Whether you can change your password.
     changes_password: bool,
+    /// Whether you can download your data.
+    exports: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -150,6 +153,7 @@ impl OverviewView {
             founds,
             writes_invitations,
             changes_password,
+            exports,
         } = overview;
         let invitations = invitations
             .iter()
@@ -162,6 +166,7 @@ impl OverviewView {
             founds,
             writes_invitations,
             changes_password,
+            exports,
         }
     }
 }

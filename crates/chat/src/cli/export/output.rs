@@ -5,19 +5,16 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use data_encoding::HEXLOWER;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use ovid_agent::{private, text};
-use sha2::{Digest as _, Sha256};
 
-use super::lines::{End, Line};
+use crate::export::{End, Line, Tally};
 
 /// An export in progress. Counts its lines, and shows progress if standard error is a terminal.
 pub(super) struct Output {
     out: BufWriter<Box<dyn Write>>,
     target: Target,
-    counts: End,
-    hash: Sha256,
+    tally: Tally,
     progress: ProgressBar,
 }
 
@@ -40,29 +37,17 @@ impl Output {
         Ok(Self {
             out: BufWriter::with_capacity(BUFFER_BYTES, out),
             target,
-            counts: End::default(),
-            hash: Sha256::new(),
+            tally: Tally::default(),
             progress,
         })
     }
 
     /// Writes a line.
     pub(super) fn line(&mut self, line: &Line) -> anyhow::Result<()> {
-        let mut bytes = Vec::new();
-        line.write(&mut bytes)
-            .and_then(|()| self.out.write_all(&bytes))
-            .map_err(|error| self.failed(error))?;
-        self.hash.update(bytes);
-        match line {
-            Line::User(_) => self.counts.users += 1,
-            Line::Conversation(_) => self.counts.conversations += 1,
-            Line::Message(_) => {
-                self.counts.messages += 1;
-                if self.counts.messages.is_multiple_of(SHOWN_EVERY) {
-                    self.progress.set_message(format!("{} messages", HumanCount(self.counts.messages)));
-                }
-            }
-            Line::Export(_) | Line::End { .. } | Line::Unknown => {}
+        self.out.write_all(&self.tally.add(line)).map_err(|error| self.failed(error))?;
+        let messages = self.tally.counts.messages;
+        if matches!(line, Line::Message(_)) && messages.is_multiple_of(SHOWN_EVERY) {
+            self.progress.set_message(format!("{} messages", HumanCount(messages)));
         }
         Ok(())
     }
@@ -70,9 +55,8 @@ impl Output {
     /// Writes the last line. If the output is a file, also syncs the file and gives it its final name.
     /// Returns the line counts.
     pub(super) fn finish(mut self) -> anyhow::Result<End> {
-        let counts = self.counts;
-        let sha256 = Some(HEXLOWER.encode(&self.hash.finalize_reset()));
-        self.line(&Line::End { counts, sha256 })?;
+        let counts = self.tally.counts;
+        self.line(&self.tally.end())?;
         self.out.flush().map_err(|error| self.failed(error))?;
         self.progress.finish_and_clear();
         if let Target::File { unfinished, path, force } = &self.target {

@@ -1,13 +1,12 @@
 //! Exports one user's data from running servers.
 
-use ovid_irc::wire::time_of;
 use ovid_server::reactor::Trust;
 
-use super::lines::{ConversationLine, Kind, Line, MemberLine, MessageLine, UserLine};
 use super::output::Output;
 use super::session::Session;
 use super::{ExportArgs, finish, head, password};
-use crate::proto::{Message, conversations, message};
+use crate::export::{ConversationLine, Kind, Line, MemberLine, MessageLine, UserLine};
+use crate::proto::{conversations, message};
 
 /// Logs in as the user `name` and exports everything that the user can see.
 pub(super) fn export(server: &str, name: &str, args: &ExportArgs) -> anyhow::Result<()> {
@@ -28,7 +27,13 @@ pub(super) fn export(server: &str, name: &str, args: &ExportArgs) -> anyhow::Res
     let mut notes = Vec::new();
     for entry in &profile.conversations {
         out.line(&Line::Conversation(conversation_line(name, entry)))?;
-        let take = |message| out.line(&Line::Message(message_line(entry.conversation, message)));
+        if entry.r#type() == message::Type::Group && entry.cluster.is_none() && entry.members.is_empty() {
+            notes.push(format!(
+                "the members of {} are left out, because {name}'s groups have too many",
+                entry.name
+            ));
+        }
+        let take = |message| out.line(&Line::Message(MessageLine::of(entry.conversation, message)));
         if !session.messages(entry, take)? {
             notes.push(format!(
                 "{name} left {} during the export, so only the messages fetched before that are included",
@@ -56,16 +61,4 @@ fn conversation_line(user: &str, entry: &conversations::Entry) -> ConversationLi
         members: std::iter::once(user.to_owned()).chain(others).map(member).collect(),
     };
     line.seen_by(user)
-}
-
-fn message_line(conversation: u64, message: Message) -> MessageLine {
-    MessageLine {
-        conversation,
-        number: message.position.map_or(0, |position| position.sequence),
-        time: time_of(message.time_ms.and_then(|time| u64::try_from(time).ok()).unwrap_or_default()),
-        from: message.sender_id,
-        deleted: false,
-        client_time: Some(message.timestamp).filter(|time| !time.is_empty()),
-        text: message.payload,
-    }
 }

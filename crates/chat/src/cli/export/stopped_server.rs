@@ -6,10 +6,10 @@ use anyhow::Context;
 use ovid_irc::wire::time_of;
 
 use super::folder::StoppedChat;
-use super::lines::{ConversationLine, Kind, Line, MemberLine, MessageLine, UserLine};
 use super::output::Output;
 use super::{ExportArgs, finish, head};
-use crate::service::{self, ConversationId, ReadRequest, Sequence, State, Stored, UserId};
+use crate::export::{ConversationLine, Line, MessageLine, UserLine};
+use crate::service::{ConversationId, ReadRequest, Sequence, State, Stored, UserId};
 
 /// Exports the whole chat, or one user's data, from the folders of stopped servers.
 pub(super) fn export(folders: &[PathBuf], args: &ExportArgs) -> anyhow::Result<()> {
@@ -21,12 +21,9 @@ pub(super) fn export(folders: &[PathBuf], args: &ExportArgs) -> anyhow::Result<(
     };
     let cluster = chat.state.key().map(|key| key.identity().0);
     out.line(&head(cluster.as_ref().map(|cluster| &cluster[..]), args.user.as_deref()))?;
-    for (id, user) in chat.state.all_users().filter(|(id, _)| only.is_none_or(|only| only == *id)) {
-        let home = chat.state.home(id).map(|home| home.cluster.tag.clone());
-        let (name, email) = (user.name.to_string(), user.email.clone());
-        let (banned, blocked) =
-            (chat.state.is_banned(id), chat.state.blocked(id).map(str::to_owned).collect());
-        out.line(&Line::User(UserLine { id: Some(id.0), name, email, home, banned, blocked }))?;
+    let users = chat.state.all_users().map(|(id, _)| id).filter(|id| only.is_none_or(|only| only == *id));
+    for line in users.filter_map(|id| UserLine::of(&chat.state, id)) {
+        out.line(&Line::User(line))?;
     }
     let conversations: Vec<ConversationId> = match only {
         None => chat.state.all_conversations().collect(),
@@ -57,7 +54,7 @@ fn export_conversation(
     let Some(reader) = only.or(conversation.members().min_by_key(since)) else { return Ok(0) };
     let first = conversation.first().max(Sequence(since(&reader).0 + 1));
     let last = conversation.last();
-    let line = conversation_line(&chat.state, id, first)?;
+    let line = ConversationLine::of(&chat.state, id, conversation, first);
     let line = match only.and_then(|user| chat.state.user(user)) {
         Some(user) => line.seen_by(&user.name),
         None => line,
@@ -75,59 +72,6 @@ fn export_conversation(
         request.from = next;
     }
     Ok((last.0 + 1).saturating_sub(first.0).saturating_sub(written))
-}
-
-/// Builds the export line that describes a conversation. `first` is the number of the conversation's first
-/// exported message.
-fn conversation_line(state: &State, id: ConversationId, first: Sequence) -> anyhow::Result<ConversationLine> {
-    let conversation = state.conversation(id).context("there is no such conversation")?;
-    let name = |user: UserId| state.user(user).map(|user| user.name.to_string()).unwrap_or_default();
-    let member = |user: UserId| {
-        let sees_from = conversation.since(user).map_or(1, |since| since.0 + 1);
-        MemberLine {
-            name: name(user),
-            read: state.mark(user, id).map(|mark| mark.0),
-            first: (sees_from > first.0).then_some(sees_from),
-        }
-    };
-    let members = conversation.members().map(member).collect();
-    let line = ConversationLine {
-        id: id.0,
-        kind: Kind::Direct,
-        name: None,
-        maker: None,
-        people: Vec::new(),
-        cluster: None,
-        members,
-    };
-    Ok(match conversation.kind() {
-        service::Kind::Direct(one, other) if one == other => {
-            ConversationLine { people: vec![name(*one)], ..line }
-        }
-        service::Kind::Direct(one, other) => {
-            ConversationLine { people: vec![name(*one), name(*other)], ..line }
-        }
-        service::Kind::Former { user, name: gone } => {
-            ConversationLine { people: vec![name(*user), gone.to_string()], ..line }
-        }
-        service::Kind::Group { name: group, maker } => ConversationLine {
-            kind: Kind::Group,
-            name: Some(group.to_string()),
-            maker: Some(name(*maker)),
-            ..line
-        },
-        service::Kind::Foreign { cluster, name: group, is_group: true, .. } => ConversationLine {
-            kind: Kind::Group,
-            name: Some(group.to_string()),
-            cluster: Some(cluster.to_string()),
-            ..line
-        },
-        service::Kind::Foreign { user, cluster, name: other, is_group: false } => ConversationLine {
-            people: vec![name(*user), other.to_string()],
-            cluster: Some(cluster.to_string()),
-            ..line
-        },
-    })
 }
 
 fn message_line(state: &State, id: ConversationId, message: &Stored) -> MessageLine {

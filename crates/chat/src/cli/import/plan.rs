@@ -14,19 +14,20 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::reader::{Errors, Lines};
-use crate::cli::export::lines::{
-    ConversationLine, End, FORMAT, Kind, Line, MemberLine, MessageLine, UserLine, VERSION,
-};
+use crate::export::{ConversationLine, End, FORMAT, Kind, Line, MemberLine, MessageLine, UserLine, VERSION};
 use crate::service::file_import::{
     Account, Destination, EMAIL_BYTES_MAX, Form, Header, NUMBER_MAX, SourceKey, TIMESTAMP_BYTES_MAX, Text,
 };
-use crate::service::{BLOCKED_MAX, Refused, Restriction, is_name};
+use crate::service::{BLOCKED_MAX, DOT_SEGMENT, Refused, Restriction, is_dot_segment, is_name};
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct Choices {
-    /// Import only this user's data, visible to nobody else. Always use this for a file supplied by a user
+    /// Import only this user's data, visible to nobody else. This is safe for a file supplied by that user
     #[arg(long, value_name = "NAME")]
     pub(super) user: Option<String>,
+    /// Import all accounts, groups and messages of a file that you trust, such as your own full export
+    #[arg(long, conflicts_with = "user")]
+    pub(super) all_users: bool,
     /// Rename a user or a group of the file; can be repeated
     #[arg(long, value_name = "OLD=NEW", value_parser = renaming)]
     pub(super) rename: Vec<(String, String)>,
@@ -170,8 +171,12 @@ impl Plan {
         let source = head
             .cluster
             .context("`cluster` is missing: set it to any text that uniquely identifies the source")?;
-        let choices = Choices { user: choices.user.clone().or(head.user), ..choices.clone() };
-        Ok(Self { source, choices, ..Self::default() })
+        // Exports are not signed, so only the operator can say whose data a file may contain.
+        ensure!(choices.user.is_some() || choices.all_users, "{WHOSE_FILE}");
+        if let Some(owner) = head.user.filter(|_| choices.all_users) {
+            bail!("this is an export of the single user {owner:?}: pass --user instead of --all-users");
+        }
+        Ok(Self { source, choices: choices.clone(), ..Self::default() })
     }
 
     fn add(&mut self, number: u64, line: Line, to: &Destination) -> anyhow::Result<()> {
@@ -381,6 +386,8 @@ impl Plan {
     fn take_name(&mut self, name: &str) -> anyhow::Result<String> {
         let new = self.new_name(name);
         ensure!(is_name(&new), "{new:?}: {}; choose another name with --rename", Refused::BadName);
+        let is_merged = self.choices.merge.iter().any(|merged| merged == name);
+        ensure!(is_merged || !is_dot_segment(&new), "{DOT_SEGMENT}; choose another name with --rename");
         ensure!(self.names.insert(new.clone()), "an earlier user or group has the name {new}");
         Ok(new)
     }
@@ -416,6 +423,8 @@ fn renaming(text: &str) -> Result<(String, String), String> {
     if is_name(new) { Ok((old.to_owned(), new.to_owned())) } else { Err(Refused::BadName.to_string()) }
 }
 
+const WHOSE_FILE: &str = "nothing was imported, because whoever had the file could have added accounts and \
+    messages to it: pass --user NAME if that user gave it to you, or --all-users if it is your own full export";
 /// The cluster tag under which the groups of a single-user import appear.
 const IMPORTED: &str = "imported";
 const LABEL_BYTES_MAX: usize = 256;

@@ -7,7 +7,7 @@ use data_encoding::HEXLOWER;
 use ovid_agent::text::{Utf8Reader, printable};
 use sha2::{Digest as _, Sha256};
 
-use crate::cli::export::lines::Line;
+use crate::export::Line;
 
 /// The non-blank lines of a file, with their line numbers.
 pub(super) struct Lines<R> {

@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use super::Missing;
 use super::plan::{Conversation, Plan};
 use super::reader::Lines;
-use crate::cli::export::lines::Line;
+use crate::export::Line;
 use crate::service::file_import::{Part, Step, Text};
 
 /// Collects steps, and passes each full part to `deliver`.

@@ -30,6 +30,10 @@ fn destination() -> Destination {
     }
 }
 
+fn trusting() -> Choices {
+    Choices { all_users: true, ..Choices::default() }
+}
+
 /// The reason why the chat rejects the file, if it does.
 fn refusal(state: &State, text: &str, choices: &Choices, to: &Destination) -> Option<String> {
     let plan = Plan::read(text.as_bytes(), "file", choices, to).expect("the file is valid");
@@ -50,7 +54,7 @@ fn parts(text: &str, choices: &Choices) -> anyhow::Result<Vec<Part>> {
 }
 
 fn all(text: &str) -> Vec<Part> {
-    parts(text, &Choices::default()).expect("the file is valid")
+    parts(text, &trusting()).expect("the file is valid")
 }
 
 fn record(part: &Part) -> Vec<u8> {
@@ -132,9 +136,9 @@ proptest! {
 
 #[test]
 fn a_name_in_another_case_conflicts_unless_both_are_in_the_file() {
-    let why = refusal(&chat_with("Bob"), EXPORT, &Choices::default(), &destination()).expect("a conflict");
+    let why = refusal(&chat_with("Bob"), EXPORT, &trusting(), &destination()).expect("a conflict");
     assert!(why.contains("bob differs from Bob only by case: use --rename bob=NEW"), "{why}");
-    let twins = Choices { rename: vec![("bob".to_owned(), "Ann".to_owned())], ..Choices::default() };
+    let twins = Choices { rename: vec![("bob".to_owned(), "Ann".to_owned())], ..trusting() };
     let (mut state, parts) = (State::new(), parts(EXPORT, &twins).expect("the file is valid"));
     apply(&mut state, &[Part(parts[0].0[..1].to_vec())]);
     assert_eq!(refusal(&state, EXPORT, &twins, &destination()), None);
@@ -163,7 +167,7 @@ fn a_later_export_adds_its_new_messages_unless_the_members_differ() {
 
 #[test]
 fn a_later_export_is_refused_if_a_member_was_away_meanwhile() {
-    let (mut state, choices) = (State::new(), Choices::default());
+    let (mut state, choices) = (State::new(), trusting());
     apply(&mut state, &all(EXPORT));
     let with_first = |first: u64| longer(&[1, 2]).replace("\"first\":8", &format!("\"first\":{first}"));
     assert_eq!(refusal(&state, &with_first(10), &choices, &destination()), None, "she has missed nothing");
@@ -197,7 +201,7 @@ fn limits_include_the_existing_data_of_merged_users() {
     for name in ["one", "two", "three"] {
         state.apply(1, Command::CreateGroup { by: from, name: name.to_owned() });
     }
-    let choices = Choices { merge: vec!["ann".to_owned(), "bob".to_owned()], ..Choices::default() };
+    let choices = Choices { merge: vec!["ann".to_owned(), "bob".to_owned()], ..trusting() };
     let refusal = |history_max, conversations_max| {
         refusal(&state, EXPORT, &choices, &Destination { conversations_max, history_max, ..destination() })
     };
@@ -225,7 +229,7 @@ fn a_single_user_import_cannot_reach_or_impersonate_other_users() {
     apply(&mut state, &all(EXPORT));
     let before = state.conversations_of(UserId(2)).count();
     let rename = vec![("ann".to_owned(), "eve".to_owned())];
-    let choices = Choices { user: Some("ann".to_owned()), rename, merge: Vec::new() };
+    let choices = Choices { user: Some("ann".to_owned()), rename, ..Choices::default() };
     let effects = apply(&mut state, &parts(EXPORT, &choices).expect("the file is valid"));
     let authors: Vec<u64> = texts(&effects).iter().map(|(author, _)| author.0).collect();
     assert_eq!(authors, [0, 3, 0, 0, 0], "messages from before she joined are omitted");
@@ -237,7 +241,7 @@ fn a_single_user_import_cannot_reach_or_impersonate_other_users() {
 fn an_existing_user_gets_conversations_only_by_a_merge_and_keeps_the_password() {
     let mut state = chat_with("ann");
     assert_eq!(apply(&mut state, &all(EXPORT)[..1]), [Effect::StepRefused(Refused::NameTaken)]);
-    let choices = Choices { merge: vec!["ann".to_owned()], ..Choices::default() };
+    let choices = Choices { merge: vec!["ann".to_owned()], ..trusting() };
     apply(&mut state, &parts(EXPORT, &choices).expect("the file is valid"));
     assert_eq!(state.conversations_of(UserId(1)).count(), 3);
     assert_eq!(state.user(UserId(1)).expect("the entry exists").hash, "own");
@@ -264,7 +268,7 @@ fn bad_lines_are_named() {
         ("\"message\"", "\"mesage\"", "file:18: the file has"),
         ("\"end\"", "\"other\"", "file:18: the line `end` is missing"),
     ] {
-        let error = parts(&EXPORT.replacen(good, bad, 1), &Choices::default()).expect_err(wanted);
+        let error = parts(&EXPORT.replacen(good, bad, 1), &trusting()).expect_err(wanted);
         assert!(format!("{error:#}").contains(wanted), "{wanted}: {error:#}");
     }
 }
@@ -275,15 +279,15 @@ fn a_changed_export_is_refused_by_its_checksum() {
     let sum = HEXLOWER.encode(&Sha256::digest(format!("{body}\n")));
     let text = format!("{body}\n{}\n", end.replace('}', &format!(",\"sha256\":\"{sum}\"}}")));
     assert_eq!(all(&text.replace('\n', "\r\n")), all(EXPORT));
-    let error = parts(&text.replace("welcome", "welcomd"), &Choices::default()).expect_err("it is damaged");
+    let error = parts(&text.replace("welcome", "welcomd"), &trusting()).expect_err("it is damaged");
     assert!(error.to_string().contains("file:18: the file is damaged"), "{error}");
 }
 
 #[test]
 fn a_gap_in_the_message_numbers_is_reported() {
     let notes = |text: &str| {
-        let plan = Plan::read(text.as_bytes(), "file", &Choices::default(), &destination())
-            .expect("the file is valid");
+        let plan =
+            Plan::read(text.as_bytes(), "file", &trusting(), &destination()).expect("the file is valid");
         plan.notes.iter().filter(|note| note.starts_with("the message numbers have gaps")).count()
     };
     assert_eq!((notes(EXPORT), notes(&EXPORT.replacen("\"number\":2", "\"number\":20", 1))), (0, 1));
@@ -305,4 +309,15 @@ fn passwords_of_an_earlier_attempt_are_kept_and_other_files_are_left_alone() {
     std::fs::write(&path, EXPORT).expect("written");
     assert!(passwords::complete(&path, ["ann"].into_iter()).is_err());
     assert_eq!(std::fs::read_to_string(&path).expect("the entry exists"), EXPORT);
+}
+
+#[test]
+fn a_file_does_not_decide_whose_data_it_may_contain() {
+    let of_bob = EXPORT.replacen(r#""type":"export","#, r#""type":"export","user":"bob","#, 1);
+    let error = |text: &str, choices| format!("{:#}", parts(text, &choices).expect_err("it is refused"));
+    for text in [EXPORT, &of_bob] {
+        assert!(error(text, Choices::default()).contains("pass --user NAME"));
+    }
+    assert!(error(&of_bob, trusting()).contains("single user \"bob\""));
+    assert!(error(&EXPORT.replace("\"bob\"", "\"..\""), trusting()).contains("--rename"));
 }

@@ -11,6 +11,7 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::{SqlStatement, SqlTransaction, SqlValue, Work};
 use unicode_normalization::{IsNormalized, UnicodeNormalization as _, is_nfc_quick};
 
+use super::super::search::Cursor;
 use super::super::{ConversationId, Place, Sequence, State, Stored};
 use super::ArchiveSettings;
 use super::sql::{log_key, place_and_time};
@@ -26,19 +27,23 @@ pub(in crate::service) struct Candidates {
 
 impl Candidates {
     /// Builds the query for messages that contain the words of `text`. `firsts` gives the first message to
-    /// consider in each conversation. Returns `None` if the index cannot help, for example if the words are
-    /// only punctuation.
+    /// consider in each conversation, and `start` the newest one. Returns `None` if the index cannot help,
+    /// for example if the words are only punctuation.
     pub(in crate::service) fn request(
         settings: &ArchiveSettings,
         state: &State,
         text: &str,
         firsts: impl Iterator<Item = Place>,
+        start: Cursor,
     ) -> Option<Work> {
         let query = query(text)?;
         let (ids, firsts) =
             firsts.map(|at| (at.conversation.0.cast_signed(), at.sequence.0.cast_signed())).unzip();
         let cluster = log_key(state.key()?.identity());
-        let parameters = [cluster, Numbers(ids), Numbers(firsts), Text(query), Number(HITS_MAX.into())];
+        let [time, id, number] = [start.time_ms, start.place.conversation.0, start.place.sequence.0]
+            .map(|number| Number(number.try_into().unwrap_or(i64::MAX)));
+        let hits_max = Number(HITS_MAX.into());
+        let parameters = [cluster, Numbers(ids), Numbers(firsts), Text(query), hits_max, time, id, number];
         let (database, statements) = (settings.database.clone(), vec![SqlStatement::new(SEARCH, parameters)]);
         Some(Work::Sql(Box::new(SqlTransaction {
             database,
@@ -164,6 +169,8 @@ const SEARCH: &str = "
         FROM ovid_chat.messages JOIN unnest($2::bigint[], $3::bigint[]) c (id, first) ON conversation = c.id
         WHERE log = (TABLE own) AND conversation = ANY($2) AND number >= c.first
             AND words @@ $4::text::tsquery
+            AND ((extract(epoch FROM time) * 1000)::bigint, conversation, number)
+                <= ($6::bigint, $7::bigint, $8::bigint)
         ORDER BY time DESC, conversation DESC, number DESC LIMIT $5) hits";
 
 #[cfg(test)]

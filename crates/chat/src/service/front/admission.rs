@@ -4,8 +4,10 @@
 
 use super::{Front, Turn};
 use crate::proto::{ErrorCode, Login};
-use crate::service::change::FEATURE_LEVEL;
-use crate::service::{AccessCommand, Change, CodeHash, Command, Registration, State, UserId};
+use crate::service::change::ACCESS_LEVEL;
+use crate::service::{
+    AccessCommand, Change, CodeHash, Command, DOT_SEGMENT, Registration, State, UserId, is_dot_segment,
+};
 
 impl Front {
     /// The registration mode in effect.
@@ -40,14 +42,14 @@ impl Front {
         // The older `Command::Register` does not consume an invitation code, so use it only if registration
         // is open. Checking the level is not enough: in a sharded chat, a front that has just started may
         // load invitation codes before it learns the feature level.
-        if self.feature_level < FEATURE_LEVEL && self.registration(state) == Registration::Open {
+        if self.feature_level < ACCESS_LEVEL && self.registration(state) == Registration::Open {
             return Command::Register { name, email, hash }.into();
         }
         AccessCommand::Register { name, email, hash, code: code(login), configured }.into()
     }
 
     pub(super) fn group_creation_command(&self, by: UserId, name: String) -> Change {
-        if self.feature_level < FEATURE_LEVEL {
+        if self.feature_level < ACCESS_LEVEL {
             return Command::CreateGroup { by, name }.into();
         }
         AccessCommand::CreateGroup { by, name }.into()
@@ -57,8 +59,11 @@ impl Front {
 /// The error code and the message of a refused request.
 pub(super) type Rejection = (ErrorCode, String);
 
-/// Fails if `name` is free but an existing name differs from it only by case.
-pub(super) fn check_case(state: &State, name: &str) -> Result<(), Rejection> {
+/// Fails if `name` is free, but no URL can address it or an existing name differs from it only by case.
+pub(super) fn check_new_name(state: &State, name: &str) -> Result<(), Rejection> {
+    if is_dot_segment(name) && state.find_user(name).is_none() && state.find_group(name).is_none() {
+        return Err((ErrorCode::Invalid, DOT_SEGMENT.to_owned()));
+    }
     state.name_in_other_case(name).map_or(Ok(()), |_| {
         Err((
             ErrorCode::NameTaken,

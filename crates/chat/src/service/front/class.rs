@@ -8,7 +8,7 @@
 
 use ovid_agent::Conn;
 
-use super::admission::{Rejection, check_case};
+use super::admission::{Rejection, check_new_name};
 use super::connection::StepKey;
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::{Front, Turn, refusal, wire};
@@ -69,7 +69,7 @@ impl Front {
     }
 
     fn check_passwordless_registration(&self, turn: &Turn<'_>, name: &str) -> Result<(), Rejection> {
-        check_case(turn.state, name)?;
+        check_new_name(turn.state, name)?;
         self.check_admission(turn, None)?;
         if self.settings.accounts.password_length_min > 0 {
             let why = "new users of this chat need a password: use a client that supports passwords";

@@ -11,7 +11,9 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, NetworkRequest, Outbox};
 
-use super::super::{ClientInstance, ConversationId, Kind, MessengerMessage, Place, Sequence, Stored, UserId};
+use super::super::{
+    ClientInstance, ConversationId, Kind, MessageKey, MessengerMessage, Place, Sequence, Stored, UserId,
+};
 use super::slow_readers::UNREAD_BYTES_MAX;
 use super::{quirks, wire};
 use crate::proto::{
@@ -95,6 +97,10 @@ pub(super) struct Session {
     pub(super) name: Arc<str>,
     /// The client instance, if the client numbers its messages.
     pub(super) instance: Option<ClientInstance>,
+    /// For an internal client: the idempotency key of the message that it is sending.
+    pub(super) key: Option<MessageKey>,
+    /// For an internal client: the time at which its token expires, which identifies the login.
+    pub(super) login: Option<u64>,
     /// Whether the client supports the protocol's extensions, such as acknowledgements. Class
     /// clients do not.
     pub(super) has_extensions: bool,
@@ -301,6 +307,8 @@ impl Session {
             user,
             name,
             instance,
+            key: None,
+            login: None,
             has_extensions,
             echo,
             behind: BTreeMap::new(),

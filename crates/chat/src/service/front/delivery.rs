@@ -195,7 +195,9 @@ impl Front {
             }
             Some(PendingScan::History(query)) => {
                 let messages = finish(turn.state, &query.wanted);
-                self.answer_history(turn, query, messages);
+                if let Some(incomplete) = self.add_history(turn, query, messages) {
+                    self.read_history(turn, incomplete);
+                }
             }
             None => self.on_search_read(turn, token, finish),
         }

@@ -20,7 +20,7 @@ use ovid_agent::{Conn, PasswordCost, Work};
 
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::steps::{Credentials, GuestLogIn, GuestStage, HashParameters, Purpose, Step, StepKind};
-use super::{Front, Turn, token, wire};
+use super::{Front, Turn, wire};
 use crate::proto::{ErrorCode, Route};
 use crate::service::{AccountAnswer, AccountQuery, Command, Home, State, UserId, is_name};
 
@@ -92,7 +92,7 @@ impl Front {
         let GuestLogIn { credentials, user, stage } = guest;
         let is_revoked = user.is_some_and(|user| self.revoke_if_outdated(turn, user, &answer));
         if let Some(shown) = credentials.token() {
-            let user = user.filter(|user| !is_revoked && token::is_current(turn, shown, *user));
+            let user = user.filter(|user| !is_revoked && self.accepts_token(turn, conn, shown, *user));
             return self.token_checked(turn, conn, &credentials, user);
         }
         let known = user.and_then(|user| turn.state.home(user));

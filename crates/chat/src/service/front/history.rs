@@ -1,5 +1,6 @@
 //! Message requests: redelivery of unread messages, and pages of a conversation's history.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use ovid_agent::Conn;
@@ -25,13 +26,17 @@ pub(super) enum PendingScan {
     History(Box<HistoryQuery>),
 }
 
-/// A client's request for a part of a conversation's history.
+/// A client's request for a part of a conversation's history. One read ends where the messages on disk end or
+/// begin, so a response may need several.
 #[derive(Debug)]
 pub(super) struct HistoryQuery {
     pub(super) conn: Conn,
     pub(super) id: i64,
     of: (messages_request::Type, String),
+    /// The next read.
     pub(super) wanted: ReadRequest,
+    /// The messages so far, in the direction of reading.
+    messages: Vec<Stored>,
 }
 
 impl HistoryQuery {
@@ -41,7 +46,32 @@ impl HistoryQuery {
         of: (messages_request::Type, String),
         wanted: ReadRequest,
     ) -> Self {
-        Self { conn, id, of, wanted }
+        // One more message than the response holds shows whether there are more.
+        let wanted = ReadRequest { messages_max: wanted.messages_max.max(1) + 1, ..wanted };
+        Self { conn, id, of, wanted, messages: Vec::new() }
+    }
+
+    /// Adds the result of a read. Breaks once the response is complete, with the first message that it has no
+    /// room for, if there is one.
+    fn add(&mut self, Messages { mut messages, next }: Messages) -> ControlFlow<Option<Sequence>> {
+        let wanted = &mut self.wanted;
+        if wanted.backwards {
+            messages.reverse();
+        }
+        for message in messages {
+            if wanted.messages_max == 1 || (message.size() > wanted.bytes_max && !self.messages.is_empty()) {
+                return ControlFlow::Break(Some(message.sequence));
+            }
+            wanted.messages_max -= 1;
+            wanted.bytes_max = wanted.bytes_max.saturating_sub(message.size());
+            self.messages.push(message);
+        }
+        match next {
+            None => return ControlFlow::Break(None),
+            Some(next) if wanted.backwards => wanted.upto = next,
+            Some(next) => wanted.from = next,
+        }
+        ControlFlow::Continue(())
     }
 }
 
@@ -77,7 +107,7 @@ impl Front {
             (Some(history), Some(found)) => {
                 let wanted = wanted(user, found, history);
                 let of = (of.0, of.1.to_owned());
-                self.read_history(turn, Box::new(HistoryQuery { conn, id, of, wanted }));
+                self.read_history(turn, Box::new(HistoryQuery::new(conn, id, of, wanted)));
             }
         }
     }
@@ -110,37 +140,38 @@ impl Front {
         self.pump(turn, conn);
     }
 
+    /// Reads until the response is complete, or until a read has to wait.
     pub(super) fn read_history(&mut self, turn: &mut Turn<'_>, mut query: Box<HistoryQuery>) {
-        match self.begin_read(turn, &query.wanted) {
-            Reading::Done(messages) => self.answer_history(turn, query, messages),
-            Reading::Later(token, wanted) => {
-                query.wanted = wanted;
-                self.scans.insert(token, PendingScan::History(query));
+        loop {
+            match self.begin_read(turn, &query.wanted) {
+                Reading::Done(read) => {
+                    let Some(incomplete) = self.add_history(turn, query, read) else { return };
+                    query = incomplete;
+                }
+                Reading::Later(token, wanted) => {
+                    query.wanted = wanted;
+                    self.scans.insert(token, PendingScan::History(query));
+                    return;
+                }
             }
         }
     }
 
-    /// Responds with the messages that were read. If there are none but the range is not exhausted, continues
-    /// reading.
-    pub(super) fn answer_history(
+    /// Adds the result of a read to a response. Sends the response, or returns the query if it is incomplete.
+    pub(super) fn add_history(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &Turn<'_>,
         mut query: Box<HistoryQuery>,
         read: Messages,
-    ) {
+    ) -> Option<Box<HistoryQuery>> {
         self.budget.spend(turn.now, read.cost());
-        let Messages { messages, next } = read;
-        if let (Some(next), true) = (next, messages.is_empty()) {
-            if query.wanted.backwards {
-                query.wanted.upto = next;
-            } else {
-                query.wanted.from = next;
-            }
-            return self.read_history(turn, query);
+        let ControlFlow::Break(next) = query.add(read) else { return Some(query) };
+        if query.wanted.backwards {
+            query.messages.reverse();
         }
         let mut fields = Vec::new();
         if let Some(conversation) = turn.state.conversation(query.wanted.conversation) {
-            for message in &messages {
+            for message in &query.messages {
                 let to = receiver(turn.state, conversation, message).unwrap_or_default();
                 wire::put_message(conversation.kind(), &to, query.wanted.conversation, message, &mut fields);
             }
@@ -148,6 +179,7 @@ impl Front {
         let end = HistoryEnd { more: next.is_some(), before: next.map(|next| next.0 + 1) };
         let HistoryQuery { conn, id, of, .. } = *query;
         self.answer_messages(turn, conn, id, (of.0, &of.1), &fields, Some(end));
+        None
     }
 
     pub(super) fn answer_messages(

@@ -10,9 +10,11 @@ use prost::Message as _;
 
 use super::connection::Client;
 use super::history::HistoryQuery;
+use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::{Front, Turn};
 use crate::proto::{Route, messages_request};
-use crate::service::{ReadRequest, UserId};
+use crate::service::change::WEB_LEVEL;
+use crate::service::{AccessCommand, MessageKey, ReadRequest, UserId};
 
 /// Output for an internal client.
 #[derive(Debug)]
@@ -57,6 +59,28 @@ impl Front {
     ) {
         let of = (messages_request::Type::User, String::new());
         self.read_history(turn, Box::new(HistoryQuery::new(conn, id, of, wanted)));
+    }
+
+    pub(super) fn is_internal(&self, conn: Conn) -> bool {
+        self.clients.get(&conn).is_some_and(|client| client.is_internal)
+    }
+
+    /// Sets the idempotency key of an internal client's next messages. Returns whether they have one, which
+    /// also needs the feature level.
+    pub(in crate::service) fn set_message_key(&mut self, conn: Conn, key: Option<MessageKey>) -> bool {
+        let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) else { return false };
+        session.key = key.filter(|_| self.feature_level >= WEB_LEVEL);
+        session.key.is_some()
+    }
+
+    /// Revokes an internal client's token on all servers. The outcome arrives in the response to request
+    /// `id`.
+    pub(in crate::service) fn log_out_internal(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64) {
+        let Some((user, until_ms)) = self.session(conn).and_then(|it| Some((it.user, it.login?))) else {
+            return self.answer_not_logged_in(turn, conn, id);
+        };
+        let waiter = Waiter::Client(conn, PendingRequest { id, on_commit: OnCommit::Answer });
+        self.propose(turn, AccessCommand::LogOut { user, until_ms }, waiter);
     }
 
     /// The user who is logged in on a connection.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, Done, Secret, Work};
 
-use super::admission::{Rejection, check_case};
+use super::admission::{Rejection, check_new_name};
 use super::connection::{Identity, Session};
 use super::passwords::{self, PASSWORD_BYTES_MAX};
 use super::proposals::{OnCommit, PendingRequest, Waiter};
@@ -116,7 +116,7 @@ impl Front {
         if turn.state.find_user(name).is_some() || turn.state.find_group(name).is_some() {
             return Err((ErrorCode::NameTaken, "the name is taken".to_owned()));
         }
-        check_case(turn.state, name)?;
+        check_new_name(turn.state, name)?;
         self.check_admission(turn, login)?;
         passwords::check_new(user.password(), self.settings.accounts.password_length_min)
             .map_err(|why| (ErrorCode::Invalid, why))?;
@@ -184,11 +184,14 @@ impl Front {
             self.answer_mistake(turn.now, conn, &wire::failed(id, ErrorCode::Busy, why));
             return self.release(turn, conn);
         }
-        let welcome = login.map(|login| self.welcome(turn, user, login));
+        let welcome = login.map(|login| self.welcome(turn, conn, user, login));
         let instance = login.and_then(instance);
         let echo = login.is_some_and(Login::echo);
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let mut session = Session::new(user, Arc::clone(&known.name), instance, login.is_some(), echo);
+        if client.is_internal {
+            session.login = welcome.as_ref().and_then(|welcome| token::expiry(welcome.token()));
+        }
         session.behind = initial_backlog(
             turn.state,
             user,
@@ -248,7 +251,7 @@ impl Front {
     pub(super) fn check(&mut self, turn: &mut Turn<'_>, conn: Conn, credentials: Credentials) {
         let found = turn.state.find_user(&credentials.name);
         if let Some(shown) = credentials.token() {
-            let user = found.filter(|user| token::is_current(turn, shown, *user));
+            let user = found.filter(|user| self.accepts_token(turn, conn, shown, *user));
             if user.is_some() && self.may_be_guest(turn.state, user) {
                 return self.find_home(turn, conn, credentials, user);
             }
@@ -354,10 +357,11 @@ impl Front {
     }
 
     /// The `Welcome` for a client that supports the protocol's extensions.
-    fn welcome(&mut self, turn: &Turn<'_>, user: UserId, login: &Login) -> Welcome {
+    fn welcome(&self, turn: &Turn<'_>, conn: Conn, user: UserId, login: &Login) -> Welcome {
+        let is_kept = |token: &Bytes| self.is_internal(conn) && self.accepts_token(turn, conn, token, user);
         let expected = instance(login).map(|instance| turn.state.expected(user, instance).unwrap_or(1));
         Welcome {
-            token: token::new(turn, user),
+            token: login.token.clone().filter(is_kept).or_else(|| self.new_token(turn, conn, user)),
             servers: self.servers().map(|(address, _)| address.to_owned()).collect(),
             expected,
             payload_bytes_max: Some(turn.state.limits().payload_bytes_max as u64),

@@ -5,9 +5,10 @@ use ovid_agent::{Conn, Refusal};
 use super::connection::Client;
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::{Front, SETTINGS_RETRY_DELAY, Turn, refusal, wire};
-use crate::proto::{ErrorCode, Route};
+use crate::proto::{ErrorCode, Posted, REPEATED, Response, Route, route};
 use crate::service::access::NOT_UPGRADED;
 use crate::service::full_disk::DISKS_ARE_FULL;
+use crate::service::state::Original;
 use crate::service::{Change, Effect, Outcome, Place, Refused};
 
 impl Front {
@@ -105,7 +106,7 @@ impl Front {
                     OnCommit::LogInWithoutPassword(_) => self.abandon_step(turn, conn),
                     OnCommit::Answer
                     | OnCommit::Added(..)
-                    | OnCommit::Posted(_)
+                    | OnCommit::Posted(..)
                     | OnCommit::PasswordChanged
                     | OnCommit::MessageRefused => {}
                 }
@@ -152,7 +153,7 @@ impl Front {
                 }
             }
             Outcome::Done(effects) => match (on_commit, effects.first()) {
-                (OnCommit::Posted(_), Some(Effect::Posted { conversation, message })) => {
+                (OnCommit::Posted(..), Some(Effect::Posted { conversation, message })) => {
                     self.counts.posted += 1;
                     self.refusals.served(turn.now, super::REQUESTS);
                     let place = Place { conversation: *conversation, sequence: message.sequence };
@@ -166,6 +167,9 @@ impl Front {
                         let time_ms = message.time_ms;
                         client.put_answer(|bytes| wire::put_posted(*id, place, time_ms, quirks, bytes));
                     }
+                }
+                (OnCommit::Posted(_, Some(key)), Some(Effect::Repeated)) => {
+                    self.answer(turn.now, conn, &repeated(*id, turn.state.original(*key)));
                 }
                 (OnCommit::LogIn(login), Some(Effect::Registered(user))) => {
                     self.begin_session(turn, conn, *id, *user, Some(login));
@@ -183,4 +187,15 @@ impl Front {
             },
         }
     }
+}
+
+/// The response to a message whose idempotency key belongs to an earlier message.
+fn repeated(id: i64, original: Option<Original>) -> Route {
+    let response = Response { success: Some(true), message: Some(REPEATED.to_owned()), error_code: None };
+    let posted = original.map(|Original { place, time_ms, .. }| Posted {
+        position: Some(place.into()),
+        time_ms: time_ms.try_into().ok(),
+        expected: None,
+    });
+    Route { payload: Some(route::Payload::Response(response)), posted, ..wire::done(id) }
 }

@@ -13,7 +13,7 @@ use unicode_normalization::UnicodeNormalization as _;
 
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::steps::{Credentials, PasswordUpdate, Purpose};
-use super::{Front, Turn, token, wire};
+use super::{Front, Turn, wire};
 use crate::proto::{ErrorCode, PasswordChange, Route, Welcome};
 use crate::service::{Command, UserId};
 
@@ -64,7 +64,7 @@ impl Front {
 
     /// Responds to a password change with a new token, because the change invalidates all earlier tokens.
     pub(super) fn password_changed(&mut self, turn: &Turn<'_>, conn: Conn, id: i64, user: UserId) {
-        let welcome = Welcome { token: token::new(turn, user), ..Welcome::default() };
+        let welcome = Welcome { token: self.new_token(turn, conn, user), ..Welcome::default() };
         self.answer(turn.now, conn, &Route { welcome: Some(welcome), ..wire::done(id) });
     }
 }

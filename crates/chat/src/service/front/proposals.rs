@@ -8,7 +8,7 @@ use ovid_agent::Conn;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 
-use super::super::{Change, ConversationId, LogRecord, Place, UserId};
+use super::super::{Change, ConversationId, LogRecord, MessageKey, Place, UserId};
 use crate::proto::message;
 
 /// This server's outstanding proposals, by number.
@@ -61,7 +61,7 @@ pub(in crate::service) enum OnCommit {
     /// Respond with whether the user was added to the group or only invited.
     Added(ConversationId, UserId),
     /// Respond with the accepted message's position.
-    Posted(message::Type),
+    Posted(message::Type, Option<MessageKey>),
     /// Respond with the reason why a numbered message was rejected.
     MessageRefused,
     /// Respond to a password change with a new token.
@@ -81,7 +81,7 @@ impl OnCommit {
     /// `None` if the generic message is enough.
     pub(super) fn why_forbidden(&self) -> Option<&'static str> {
         Some(match self {
-            Self::Posted(message::Type::Single) => "the recipient does not accept messages from you",
+            Self::Posted(message::Type::Single, _) => "the recipient does not accept messages from you",
             Self::Added(..) => {
                 "you can join a group only if you are invited, and add a user only if you are a member and \
                  the user has not blocked you"

@@ -84,7 +84,7 @@ impl Front {
         // After `Forgotten`, an internal client (one that acts for an IRC or web user) would restart at 1
         // under the same ID, and reuse numbers that the other shards have seen. Disconnect it instead.
         if *outcome == Outcome::Refused(Refused::Forgotten)
-            && let Some(conn) = conn.filter(|conn| self.clients.get(conn).is_some_and(|it| it.is_internal))
+            && let Some(conn) = conn.filter(|conn| self.is_internal(*conn))
         {
             self.hang_up(turn, conn);
         }

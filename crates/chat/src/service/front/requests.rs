@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ovid_agent::Conn;
 
-use super::admission::check_case;
+use super::admission::check_new_name;
 use super::connection::{Client, Identity};
 use super::log_in::is_within_limits;
 use super::proposals::{OnCommit, PendingRequest, Waiter};
@@ -19,7 +19,7 @@ use crate::proto::{
     message, network_discovery_packet, route, user,
 };
 use crate::service::{
-    AccessCommand, ClientInstance, Command, Conversation, ConversationId, Place, Refused, Sequence,
+    AccessCommand, Change, ClientInstance, Command, Conversation, ConversationId, Place, Refused, Sequence,
     TIMESTAMP_BYTES_MAX, Target, UserId,
 };
 
@@ -131,12 +131,13 @@ impl Front {
                 self.message(turn, conn, (route, message), is_up_to_date);
             }
             Some(route::Payload::Group(group)) => self.group(turn, conn, (route, group), is_up_to_date),
-            Some(route::Payload::MessagesRequest(request)) => {
-                self.messages_request(turn, conn, id, &request, route.history.as_ref());
-            }
+            Some(route::Payload::MessagesRequest(request)) => match &route.search {
+                Some(search) => self.search(turn, conn, id, search, Some(&request.id)),
+                None => self.messages_request(turn, conn, id, &request, route.history.as_ref()),
+            },
             None => match (route.password_change.take(), &route.search) {
                 (Some(change), _) => self.change_password(turn, conn, id, &change),
-                (None, Some(search)) => self.search(turn, conn, id, search),
+                (None, Some(search)) => self.search(turn, conn, id, search, None),
                 (None, None) => self.directory_request(turn, conn, &route),
             },
         }
@@ -225,7 +226,7 @@ impl Front {
         is_up_to_date: bool,
     ) {
         let Some(session) = self.session(conn) else { return };
-        let (from, instance, id) = (session.user, session.instance, route.id);
+        let (from, instance, key, id) = (session.user, session.instance, session.key, route.id);
         let invalid = match (message.action(), message.number, instance) {
             // This is a class client's read receipt. Nothing is left to do, because any request from such a
             // client advances its read mark.
@@ -254,10 +255,11 @@ impl Front {
         };
         match to {
             Some(to) => {
-                let on_commit = OnCommit::Posted(message.r#type());
+                let on_commit = OnCommit::Posted(message.r#type(), key);
                 let Message { timestamp, payload, .. } = message;
                 let command = Command::Post { from, to, client, timestamp, payload: payload.into() };
-                self.propose(turn, command, Waiter::Client(conn, PendingRequest { id, on_commit }));
+                let waiter = Waiter::Client(conn, PendingRequest { id, on_commit });
+                self.propose(turn, Change::with_key(key, command), waiter);
             }
             None if is_up_to_date
                 && missing == Refused::NoUser
@@ -312,7 +314,7 @@ impl Front {
             return self.list_request(turn, conn, id, &group);
         }
         if group.action() == group::Action::Create
-            && let Err((code, why)) = check_case(turn.state, &group.gname)
+            && let Err((code, why)) = check_new_name(turn.state, &group.gname)
         {
             return self.answer(turn.now, conn, &wire::failed(id, code, why));
         }

@@ -55,7 +55,14 @@ impl Searches {
 }
 
 impl Front {
-    pub(super) fn search(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64, request: &SearchRequest) {
+    pub(super) fn search(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        id: i64,
+        request: &SearchRequest,
+        cursor: Option<&str>,
+    ) {
         let Some(user) = self.session(conn).map(|session| session.user) else { return };
         let only = request.conversation.map(ConversationId);
         let own = self.searches.running.values().filter(|running| running.search.user == user).count();
@@ -64,16 +71,16 @@ impl Front {
         } else if only.is_some_and(|only| turn.state.mark(user, only).is_none()) {
             Err((ErrorCode::NotFound, "there is no such conversation"))
         } else {
-            Search::new(turn.state, user, &request.words, only, request.limit)
-                .map_err(|why| (ErrorCode::Invalid, why))
+            Search::new(turn.state, user, request, cursor).map_err(|why| (ErrorCode::Invalid, why))
         };
         let search = match search {
             Ok(search) => search,
             Err((code, why)) => return self.answer(turn.now, conn, &wire::failed(id, code, why)),
         };
         let archive = self.settings.archive.as_ref();
-        let query = archive
-            .and_then(|archive| Candidates::request(archive, turn.state, &request.words, search.firsts()));
+        let query = archive.and_then(|archive| {
+            Candidates::request(archive, turn.state, &request.words, search.firsts(), search.start())
+        });
         // Start the search only after the current input has been handled. Searches that arrive together are
         // then all running at once, and so all count against the limit.
         let (token, mut resume_at) = (INDEX_TOKENS.start + self.token(), turn.now);
@@ -89,10 +96,6 @@ impl Front {
 
     pub(in crate::service) fn search_counters(&self) -> [(&'static str, u64); 2] {
         [("archive_searches", self.searches.asked), ("archive_searches_answered", self.searches.indexed)]
-    }
-
-    pub(in crate::service) fn has_index(&self) -> bool {
-        self.settings.archive.is_some()
     }
 
     pub(in crate::service) fn on_index_answer(&mut self, turn: &mut Turn<'_>, token: u64, done: &Done) {
@@ -164,18 +167,26 @@ impl Front {
     }
 
     fn answer_search(&mut self, turn: &mut Turn<'_>, running: &Running) {
+        // A client that follows the cursor of a search without progress would never finish.
+        if !running.search.has_read && running.search.next_read().is_some() {
+            let answer =
+                wire::failed(running.id, ErrorCode::Busy, "the messages cannot be read at the moment");
+            self.answer(turn.now, running.conn, &answer);
+            return self.process_held(turn, running.conn);
+        }
         let mut fields = Vec::new();
         for (id, message) in running.search.results(turn.state) {
             let Some(conversation) = turn.state.conversation(id) else { continue };
             let to = receiver(turn.state, conversation, message).unwrap_or_default();
             wire::put_message(conversation.kind(), &to, id, message, &mut fields);
         }
-        let end = HistoryEnd { more: !running.search.is_complete(), before: None };
+        let cursor = running.search.cursor().map(|cursor| cursor.to_string());
+        let end = HistoryEnd { more: cursor.is_some(), before: None };
         self.answer_messages(
             turn,
             running.conn,
             running.id,
-            (messages_request::Type::User, ""),
+            (messages_request::Type::User, &cursor.unwrap_or_default()),
             &fields,
             Some(end),
         );

@@ -206,6 +206,13 @@ impl TestCluster {
         code
     }
 
+    /// The feature level that a server needs in order to apply the log.
+    pub(super) fn highest_feature_level(&self) -> u8 {
+        let levels =
+            self.log.iter().map(|record| LogRecord::decode(record).expect("a record").change.feature_level());
+        levels.max().unwrap_or_default()
+    }
+
     pub(super) fn user_id(&self, name: &str) -> UserId {
         self.servers[0].messenger.state.find_user(name).expect("a user")
     }

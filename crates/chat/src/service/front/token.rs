@@ -1,25 +1,67 @@
 //! Log-in tokens. A client gets one when it logs in with a password, and can log in with it on any server of
 //! the cluster.
+//!
+//! A log-in with a token renews it, except for the *web tokens* that browsers keep in a cookie. Those are
+//! valid only for internal clients and are never renewed, so that a copy of a cookie cannot be traded for a
+//! token that outlasts the logout.
 
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
+use ovid_agent::Conn;
 use sha2::Sha256;
 
+use super::super::change::WEB_LEVEL;
 use super::super::{ClusterKey, UserId};
-use super::Turn;
 use super::guests::TOKEN_GUEST_MS;
+use super::{Front, Turn};
 
-/// Issues a token that is valid until it expires, the user's password changes or the user is banned.
-pub(super) fn new(turn: &Turn<'_>, user: UserId) -> Option<Bytes> {
-    let hash = &turn.state.token_binding(user)?;
-    let lasts_ms = if turn.state.home(user).is_some() { TOKEN_GUEST_MS } else { TOKEN_MS };
-    Some(issue(turn.state.key()?, user, hash, turn.unix_ms + lasts_ms))
+impl Front {
+    /// Issues a token that is valid until it expires, the user's password changes, the user is banned or the
+    /// client logs out.
+    pub(super) fn new_token(&self, turn: &Turn<'_>, conn: Conn, user: UserId) -> Option<Bytes> {
+        let mut binding = turn.state.token_binding(user)?;
+        // Servers below this level do not know web tokens.
+        if self.is_internal(conn) && self.feature_level >= WEB_LEVEL {
+            binding.push_str(WEB_BINDING);
+        }
+        let lasts_ms = if turn.state.home(user).is_some() { TOKEN_GUEST_MS } else { TOKEN_MS };
+        // The expiry identifies a login, so it must differ from those of the user's other logins.
+        let mut until_ms = turn.state.token_expiry(user, turn.unix_ms + lasts_ms);
+        while self.logins(user).any(|(_, other)| other == until_ms) {
+            until_ms = turn.state.token_expiry(user, until_ms + 1);
+        }
+        Some(issue(turn.state.key()?, user, &binding, until_ms))
+    }
+
+    /// Whether `user` can log in on this connection with `token` now.
+    pub(super) fn accepts_token(&self, turn: &Turn<'_>, conn: Conn, token: &[u8], user: UserId) -> bool {
+        let Some((key, binding)) = turn.state.key().zip(turn.state.token_binding(user)) else { return false };
+        let is_signed = |binding: &str| is_valid(key, token, user, binding, turn.unix_ms);
+        (is_signed(&binding) || (self.is_internal(conn) && is_signed(&format!("{binding}{WEB_BINDING}"))))
+            && expiry(token).is_some_and(|until_ms| !turn.state.has_logged_out(user, until_ms))
+    }
+
+    /// Ends the user's sessions whose token was revoked by a logout.
+    pub(in crate::service) fn logged_out(&mut self, turn: &mut Turn<'_>, user: UserId) {
+        let revoked = self.logins(user).filter(|(_, until_ms)| turn.state.has_logged_out(user, *until_ms));
+        for (conn, _) in revoked.collect::<Vec<_>>() {
+            self.hang_up(turn, conn);
+        }
+    }
+
+    /// The user's internal clients, each with the expiry of its token.
+    fn logins(&self, user: UserId) -> impl Iterator<Item = (Conn, u64)> {
+        self.sessions
+            .get(&user)
+            .into_iter()
+            .flatten()
+            .filter_map(|conn| Some((*conn, self.session(*conn)?.login?)))
+    }
 }
 
-/// Whether `user` can log in with `token` now.
-pub(super) fn is_current(turn: &Turn<'_>, token: &[u8], user: UserId) -> bool {
-    let known = turn.state.key().zip(turn.state.token_binding(user));
-    known.is_some_and(|(key, hash)| is_valid(key, token, user, &hash, turn.unix_ms))
+/// The time at which a token expires, in milliseconds since 1970 (UTC).
+pub(super) fn expiry(token: &[u8]) -> Option<u64> {
+    token.get(..CLAIMS_BYTES)?.last_chunk().copied().map(u64::from_be_bytes)
 }
 
 /// Issues a token for `user`, signed with the cluster's key. Clients rely on the ID at its start.
@@ -40,12 +82,10 @@ pub(super) fn is_valid(
     now_ms: u64,
 ) -> bool {
     let Some((claims, signed)) = token.split_at_checked(CLAIMS_BYTES) else { return false };
-    let Some((owner, until)) = claims.split_first_chunk() else { return false };
-    let until_ms = until.try_into().map(u64::from_be_bytes);
     // `verify_slice` compares the signature in constant time.
     signature(key, claims, password_hash).verify_slice(signed).is_ok()
-        && u64::from_be_bytes(*owner) == user.0
-        && until_ms.is_ok_and(|until_ms| now_ms < until_ms)
+        && claims.starts_with(&user.0.to_be_bytes())
+        && expiry(token).is_some_and(|until_ms| now_ms < until_ms)
 }
 
 fn signature(key: &ClusterKey, claims: &[u8], password_hash: &str) -> Hmac<Sha256> {
@@ -56,6 +96,8 @@ fn signature(key: &ClusterKey, claims: &[u8], password_hash: &str) -> Hmac<Sha25
 }
 /// How long a token is valid: thirty days.
 const TOKEN_MS: u64 = 30 * 24 * 3600 * 1000;
+/// The signature of a web token covers this text too.
+const WEB_BINDING: &str = " web";
 
 const CLAIMS_BYTES: usize = 16;
 const TOKEN_BYTES: usize = CLAIMS_BYTES + 32;

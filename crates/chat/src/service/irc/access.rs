@@ -17,6 +17,11 @@ impl Chat<'_, '_> {
         match action {
             Action::Resume { credential } => return self.resume(client, &credential, events),
             Action::ChangePassword { old, new } => return self.change_password(client, &old, &new),
+            Action::LogOut { .. } => return self.log_out(client),
+            Action::ContinueSearch { words, only, limit, cursor } => {
+                return self.search(client, words, only.as_deref(), limit, Some(cursor));
+            }
+            Action::Export { from_start } => return self.export(client, from_start),
             Action::Block { nick, yes } => return self.block(client, nick, yes),
             Action::Found { channel }
                 if Names::of(client).find_group(self.turn.state, &channel).is_some() =>
@@ -39,7 +44,7 @@ impl Chat<'_, '_> {
         overview.invitations = invitations.collect();
         overview.blocked =
             Some(state.blocked(user).map(|name| Arc::from(names.nick_of(name, None))).collect());
-        (overview.founds, overview.changes_password) = (true, true);
+        (overview.founds, overview.changes_password, overview.exports) = (true, true, true);
         overview
     }
 

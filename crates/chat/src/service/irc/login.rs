@@ -109,8 +109,15 @@ impl Chat<'_, '_> {
         self.ask(client, Route { password_change, ..Route::default() }, Pending::ChangePassword)
     }
 
-    /// The credential that the web page keeps in its cookie: the user's name and log-in token. A ban or a
-    /// password change invalidates the token on all servers.
+    pub(super) fn log_out(&mut self, client: Conn) -> Progress {
+        let Some(session) = self.sessions.get_mut(&client) else { return Progress::Done };
+        let id = session.expect(Pending::LogOut);
+        self.front.log_out_internal(self.turn, client, id);
+        Progress::Later
+    }
+
+    /// The credential that the web page keeps in its cookie: the user's name and log-in token. A logout, a
+    /// ban or a password change invalidates the token on all servers.
     pub(super) fn credential_of(&self, client: Conn) -> Option<Secret> {
         let session = self.sessions.get(&client)?;
         let ((_, name), token) = (session.user.as_ref()?, session.token.as_ref()?);

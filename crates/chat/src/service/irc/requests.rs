@@ -8,12 +8,12 @@ use ovid_irc::{
 };
 
 use super::super::{
-    Conversation, ConversationId, Kind as ChatKind, Place as Position, ReadRequest, Sequence,
+    Conversation, ConversationId, Kind as ChatKind, MessageKey, Place as Position, ReadRequest, Sequence,
 };
 use super::Chat;
 use super::former::FORMER_MARK;
 use super::names::Names;
-use super::session::Pending;
+use super::session::{Pending, Retry};
 use crate::proto::{Group, Message, Route, group, message, route, user};
 
 /// The error for a nickname such as `ann[west]` if the local user `ann` is not a guest from `west`.
@@ -23,7 +23,14 @@ const OTHER_USER: &str = "This name belongs to another user here";
 pub(super) const KINDS: [(Kind, &str); 2] = [(Kind::Action, "/me "), (Kind::Notice, "/notice ")];
 
 impl Chat<'_, '_> {
-    pub(super) fn carry_out(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
+    /// Executes a request. `id` is the idempotency key that an HTTP client has given to its message.
+    pub(super) fn carry_out(
+        &mut self,
+        client: Conn,
+        request: Request,
+        id: Option<&str>,
+        events: &mut Events,
+    ) -> Progress {
         match request {
             Request::LogIn { account, password } => {
                 let name = self.account(client, &account);
@@ -49,7 +56,7 @@ impl Chat<'_, '_> {
                 return self.change(client, group::Action::Removeuser, &channel, &nick, None, events);
             }
             Request::Part { channel, .. } => self.part(client, &channel, events),
-            Request::Say { to, kind, text, .. } => return self.say(client, &to, kind, text, events),
+            Request::Say { to, kind, text, .. } => return self.say(client, &to, (kind, text), id, events),
             Request::Topic { channel, .. } => {
                 events.numeric(482, &[&channel], "Groups of this chat have no topic");
             }
@@ -79,7 +86,7 @@ impl Chat<'_, '_> {
             }
             Request::History(wanted) => return self.history(client, wanted, events),
             Request::Search { words, only, limit } => {
-                return self.search(client, words, only.as_deref(), limit);
+                return self.search(client, words, only.as_deref(), limit, None);
             }
             Request::Targets { after_ms, before_ms, limit } => {
                 events.reply(Event::Targets(self.targets(client, (after_ms, before_ms), limit)));
@@ -177,7 +184,14 @@ impl Chat<'_, '_> {
         events.send([client], Event::Parted { who, channel, why: Some("The group is hidden".into()), stamp });
     }
 
-    fn say(&mut self, client: Conn, to: &str, kind: Kind, text: String, events: &mut Events) -> Progress {
+    fn say(
+        &mut self,
+        client: Conn,
+        to: &str,
+        (kind, text): (Kind, String),
+        id: Option<&str>,
+        events: &mut Events,
+    ) -> Progress {
         let (kind, text) = match text.strip_prefix('\u{1}').map(|text| text.trim_end_matches('\u{1}')) {
             None => (kind, text),
             Some(command) => {
@@ -223,17 +237,35 @@ impl Chat<'_, '_> {
         };
         let prefix = KINDS.iter().find(|(other, _)| *other == kind).map_or("", |(_, prefix)| prefix);
         let payload = format!("{prefix}{text}");
-        let mut message = Message {
+        let message = Message {
             r#type: if is_channel { message::Type::Group } else { message::Type::Single }.into(),
             payload,
             receiver_id: name,
             action: message::Action::Post.into(),
             ..Message::default()
         };
-        let numbers = self.sessions.get(&client).and_then(|session| session.numbers.as_ref());
-        let numbered = numbers.and_then(|numbers| numbers.number(&mut message));
-        let say = Pending::Say { to: shown.into(), is_channel, kind, text, numbered };
+        let (message, retry) = self.deduplicated(client, message, id);
+        let say = Pending::Say { to: shown.into(), is_channel, kind, text, retry };
         self.ask(client, message_route(message), say)
+    }
+
+    /// Makes it safe to retransmit a web client's message: by the client's idempotency key, which all servers
+    /// recognise, or else by a number, which holds within the session.
+    fn deduplicated(
+        &mut self,
+        client: Conn,
+        mut message: Message,
+        id: Option<&str>,
+    ) -> (Message, Option<Box<Retry>>) {
+        let key = self.user(client).zip(id);
+        let key = key.map(|(user, id)| MessageKey::new(user, id, &message.receiver_id, &message.payload));
+        let retry = if self.front.set_message_key(client, key) {
+            Some(Retry::of(&message))
+        } else {
+            let numbers = self.sessions.get(&client).and_then(|session| session.numbers.as_ref());
+            numbers.and_then(|numbers| numbers.number(&mut message))
+        };
+        (message, retry)
     }
 
     /// Adds a user to a group, or removes one.
@@ -291,18 +323,17 @@ impl Chat<'_, '_> {
             events.reply(Event::Fail { command: "CHATHISTORY", code: "INVALID_TARGET", about, text });
             return Progress::Done;
         };
-        let request = ReadRequest { messages_max: limit.max(1), ..ReadRequest::all(user, id) };
+        // A result that is cut by size must exceed a page, so that the front end sees that there is more.
+        let (messages_max, bytes_max) = (limit.max(1), 2 * ovid_irc::PAGE_BYTES_MAX);
+        let request = ReadRequest { messages_max, bytes_max, ..ReadRequest::all(user, id) };
         let (wanted, then) = reads(request, &part, limit);
-        let session = self.sessions.get_mut(&client);
-        let Some(number) = session.map(|session| {
-            let number = session.next_id();
-            let items = Vec::new();
-            session.pending = Some((number, Pending::History { target, items, limit, then }));
-            number
-        }) else {
-            return Progress::Done;
-        };
-        self.front.read_internal(self.turn, client, number, wanted);
+        self.ask_history(client, wanted, Pending::History { target, items: Vec::new(), limit, then })
+    }
+
+    pub(super) fn ask_history(&mut self, client: Conn, wanted: ReadRequest, pending: Pending) -> Progress {
+        let Some(session) = self.sessions.get_mut(&client) else { return Progress::Done };
+        let id = session.expect(pending);
+        self.front.read_internal(self.turn, client, id, wanted);
         Progress::Later
     }
 

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use ovid_agent::{Conn, Secret};
-use ovid_irc::{Event, Events, Kind, Person, Said, Stamp, Tags, WEB_CLIENTS_FROM};
+use ovid_irc::{Event, Events, Kind, POSTED_BEFORE, Person, Said, Stamp, Tags, WEB_CLIENTS_FROM};
 
-use super::super::{ConversationId, Place};
+use super::super::{ConversationId, DOT_SEGMENT, Place};
 use super::Chat;
 use super::login::LOGIN_ENDED;
 use super::names::Names;
@@ -15,7 +15,8 @@ use super::requests::{KINDS, id_of, message_route};
 use super::session::Pending;
 use crate::proto::user::Action;
 use crate::proto::{
-    ErrorCode, Group, GroupNews, Message, MessagesResponse, Presence, Response, Route, message, route,
+    ErrorCode, Group, GroupNews, Message, MessagesResponse, Presence, REPEATED, Response, Route, message,
+    route,
 };
 
 /// The maximum number of groups that a client joins automatically. It can join the others explicitly.
@@ -81,10 +82,10 @@ impl Chat<'_, '_> {
         error: Option<ErrorCode>,
         route: &Route,
     ) -> Option<Message> {
-        let Pending::Say { numbered: Some(numbered), .. } = pending else { return None };
+        let Pending::Say { retry: Some(retry), .. } = pending else { return None };
         let numbers = self.sessions.get_mut(&client)?.numbers.as_mut()?;
         let expected = route.posted.as_ref().and_then(|posted| posted.expected);
-        numbers.answered(numbered, error, expected)
+        numbers.answered(retry, error, expected)
     }
 
     fn succeeded(&mut self, client: Conn, pending: Pending, route: &Route, events: &mut Events) {
@@ -100,7 +101,14 @@ impl Chat<'_, '_> {
                 self.logged_in(client, route, events);
                 self.greet(client, events);
             }
-            Pending::Say { to, is_channel, kind, text, .. } => {
+            Pending::Say { to, is_channel, kind, text, retry } => {
+                // The response to a retransmission may repeat the client's first attempt.
+                let is_first_try = retry.is_some_and(|retry| retry.tries == 1);
+                if is_first_try
+                    && matches!(&route.payload, Some(route::Payload::Response(it)) if it.message() == REPEATED)
+                {
+                    events.numeric(POSTED_BEFORE, &[&to], "This message was posted before");
+                }
                 self.accepted(client, (to, is_channel, kind, text), route, events);
             }
             Pending::Create { channel } => {
@@ -111,7 +119,8 @@ impl Chat<'_, '_> {
             Pending::ChangePassword => events.reply(Event::Remark("Your password is changed".to_owned())),
             Pending::Search => self.found(client, route, events),
             Pending::Change { answer: Some(answer), .. } => events.reply(answer),
-            Pending::Change { .. } | Pending::History { .. } => {}
+            Pending::Export => self.add_to_export(client, route),
+            Pending::Change { .. } | Pending::History { .. } | Pending::LogOut => {}
         }
     }
 
@@ -222,12 +231,9 @@ impl Chat<'_, '_> {
         if let Some(route::Payload::MessagesResponse(MessagesResponse { messages, .. })) = route.payload {
             items.extend(messages.iter().filter_map(|message| self.said(client, message)).map(Event::Said));
         }
-        if let (Some(then), Some(session)) = (then, self.sessions.get_mut(&client)) {
-            let messages_max = limit.saturating_sub(items.len()).max(1);
-            let id = session.next_id();
-            session.pending = Some((id, Pending::History { target, items, limit, then: None }));
-            let then = super::super::ReadRequest { messages_max, ..then };
-            self.front.read_internal(self.turn, client, id, then);
+        if let Some(then) = then {
+            let then = super::super::ReadRequest { messages_max: limit.saturating_sub(items.len()), ..then };
+            self.ask_history(client, then, Pending::History { target, items, limit, then: None });
             return false;
         }
         events.reply(Event::History { target, items });
@@ -365,6 +371,7 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
             let code = match code {
                 ErrorCode::NameTaken => "ACCOUNT_EXISTS",
                 ErrorCode::Forbidden => "REGISTRATION_REFUSED",
+                ErrorCode::Invalid if why == DOT_SEGMENT => "BAD_ACCOUNT_NAME",
                 ErrorCode::Invalid => "UNACCEPTABLE_PASSWORD",
                 _ => "TEMPORARILY_UNAVAILABLE",
             };
@@ -376,7 +383,7 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         }
         // Report any other error as temporary. For example, the server may have just started and not found
         // the leader yet.
-        Pending::Resume => events.numeric(437, &["*"], &why),
+        Pending::Resume | Pending::LogOut | Pending::Export => events.numeric(437, &["*"], &why),
         Pending::ChangePassword if code == ErrorCode::WrongPassword => {
             events.numeric(464, &[], "The current password is wrong");
         }

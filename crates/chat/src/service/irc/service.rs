@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use ovid_agent::{Conn, Secret};
 use ovid_irc::{
-    Accounts, Action, Admission, Channel, Events, Member, Moment, Overview, Person, Progress, Registration,
-    Request, Rules, Service,
+    Accounts, Action, Admission, Channel, Events, ExportPart, Member, Moment, Overview, Person, Progress,
+    Registration, Request, Rules, Service,
 };
 
 use super::super::{Conversation, ConversationId, Kind, Registration as Mode, UserId};
@@ -199,7 +199,15 @@ impl Service for Chat<'_, '_> {
     }
 
     fn has_index(&self) -> bool {
-        self.front.has_index()
+        true
+    }
+
+    fn search_cursor(&self, client: Conn) -> Option<String> {
+        self.sessions.get(&client)?.search_cursor.clone()
+    }
+
+    fn take_export(&mut self, client: Conn) -> Option<ExportPart> {
+        Some(self.sessions.get_mut(&client)?.export.as_mut()?.take_part())
     }
 
     fn admission(&self) -> Admission {
@@ -239,7 +247,11 @@ impl Service for Chat<'_, '_> {
     }
 
     fn request(&mut self, _: Moment, client: Conn, request: Request, events: &mut Events) -> Progress {
-        self.carry_out(client, request, events)
+        self.carry_out(client, request, None, events)
+    }
+
+    fn post(&mut self, _: Moment, client: Conn, say: Request, key: &str, events: &mut Events) -> Progress {
+        self.carry_out(client, say, Some(key), events)
     }
 
     fn act(&mut self, _: Moment, client: Conn, action: Action, events: &mut Events) -> Progress {

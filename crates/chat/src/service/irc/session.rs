@@ -11,6 +11,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_irc::{Event, Kind};
 
 use super::super::{ConversationId, Place, ReadRequest, Sequence, State, UserId};
+use super::export::Export;
 use crate::proto::{ErrorCode, Message, MessagesResponse, Route, route};
 
 #[derive(Debug, Default)]
@@ -45,6 +46,9 @@ pub(super) struct Session {
     /// The push of a message that the client was still waiting to have accepted. The response to a
     /// retransmission does not say where the message is.
     pub(super) echo: Option<Message>,
+    /// Where the latest search has stopped, if it may have more matches.
+    pub(super) search_cursor: Option<String>,
+    pub(super) export: Option<Export>,
 }
 
 /// What to do when the response to a request arrives.
@@ -64,13 +68,16 @@ pub(super) enum Pending {
         password: Secret,
     },
     ChangePassword,
+    LogOut,
+    /// A read for the next part of an export.
+    Export,
     Say {
         to: Arc<str>,
         is_channel: bool,
         kind: Kind,
         text: String,
-        /// The message, if it is numbered and can therefore be retransmitted.
-        numbered: Option<Box<Numbered>>,
+        /// The message, if it has a number or an idempotency key and can therefore be retransmitted.
+        retry: Option<Box<Retry>>,
     },
     /// A new group, which the client joins.
     Create {
@@ -99,11 +106,18 @@ pub(super) struct Numbers {
     in_doubt: Option<Message>,
 }
 
-/// A message with a number.
+/// A message that the chat accepts only once.
 #[derive(Debug)]
-pub(super) struct Numbered {
+pub(super) struct Retry {
     message: Message,
-    tries: u32,
+    /// The number of responses so far.
+    pub(super) tries: u32,
+}
+
+impl Retry {
+    pub(super) fn of(message: &Message) -> Box<Self> {
+        Box::new(Self { message: message.clone(), tries: 0 })
+    }
 }
 
 /// How many times a message is retransmitted before its sender is told that the outcome is unknown.
@@ -116,27 +130,29 @@ impl Numbers {
 
     /// Assigns a number to a message. While the outcome of an earlier message is unknown, a retry of that
     /// message keeps its number, and all other messages are sent unnumbered.
-    pub(super) fn number(&self, message: &mut Message) -> Option<Box<Numbered>> {
+    pub(super) fn number(&self, message: &mut Message) -> Option<Box<Retry>> {
         message.number = match &self.in_doubt {
             None => Some(self.next),
             Some(in_doubt) => {
                 in_doubt.number.filter(|_| Message { number: None, ..in_doubt.clone() } == *message)
             }
         };
-        message.number.map(|_| Box::new(Numbered { message: message.clone(), tries: 0 }))
+        message.number.map(|_| Retry::of(message))
     }
 
-    /// Handles the response to a numbered message. Returns the message if it must be retransmitted, possibly
-    /// with a different number.
+    /// Handles the response to a message. Returns the message if it must be retransmitted, possibly with a
+    /// different number.
     pub(super) fn answered(
         &mut self,
-        numbered: &mut Numbered,
+        retry: &mut Retry,
         error: Option<ErrorCode>,
         expected: Option<u64>,
     ) -> Option<Message> {
-        let number = numbered.message.number.unwrap_or_default();
-        numbered.tries += 1;
-        let may_repeat = numbered.tries <= TRIES_MAX;
+        retry.tries += 1;
+        let may_repeat = retry.tries <= TRIES_MAX;
+        let Some(number) = retry.message.number else {
+            return (may_repeat && error == Some(ErrorCode::Unknown)).then(|| retry.message.clone());
+        };
         let again = match (error, expected) {
             (Some(ErrorCode::Unknown), _) => Some(number),
             // An earlier message was rejected without consuming its number.
@@ -145,11 +161,11 @@ impl Numbers {
             _ => None,
         };
         if let Some(number) = again.filter(|_| may_repeat) {
-            numbered.message.number = Some(number);
-            return Some(numbered.message.clone());
+            retry.message.number = Some(number);
+            return Some(retry.message.clone());
         }
         self.next = number + 1;
-        self.in_doubt = (error == Some(ErrorCode::Unknown)).then(|| numbered.message.clone());
+        self.in_doubt = (error == Some(ErrorCode::Unknown)).then(|| retry.message.clone());
         None
     }
 }
@@ -159,6 +175,13 @@ impl Session {
     pub(super) fn next_id(&mut self) -> i64 {
         self.ids += 1;
         self.ids
+    }
+
+    /// Allocates the id of a request whose response the client waits for.
+    pub(super) fn expect(&mut self, pending: Pending) -> i64 {
+        let id = self.next_id();
+        self.pending = Some((id, pending));
+        id
     }
 
     /// Resets the session for a newly logged-in user. The server will push the messages after the user's read
@@ -183,7 +206,7 @@ impl Session {
     /// Keeps a pushed message if it is the one whose outcome the client does not know yet.
     pub(super) fn note_echo(&mut self, pushed: &Message) {
         let pending = match &self.pending {
-            Some((_, Pending::Say { numbered: Some(numbered), .. })) => Some(&numbered.message),
+            Some((_, Pending::Say { retry: Some(retry), .. })) => Some(&retry.message),
             _ => None,
         };
         let mut unknown = pending.into_iter().chain(self.numbers.iter().flat_map(|it| &it.in_doubt));

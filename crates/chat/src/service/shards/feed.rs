@@ -121,7 +121,7 @@ impl Feed {
         }
     }
 
-    /// The chat's feature level: the lowest level that any member has reported. It is 1 until a majority of
+    /// The shard's feature level: the lowest level that any member has reported. It is 1 until a majority of
     /// the members have responded, because a member that has just started may not know of an older front yet,
     /// and so may report too high a level.
     pub(super) fn level(&self) -> u8 {

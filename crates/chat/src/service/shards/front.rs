@@ -24,7 +24,7 @@ use super::member::ARCHIVER_LEASE;
 use super::router::Router;
 use super::wire::{Reply, ShardMessage};
 use crate::service::archive::Archive;
-use crate::service::change::FEATURE_LEVEL;
+use crate::service::change::{ACCESS_LEVEL, FEATURE_LEVEL};
 use crate::service::front::{Front, TOO_FEW_SHARDS, Turn};
 use crate::service::operator::Operator;
 use crate::service::{Command, LogRecord, Messenger, MessengerMessage, ShardCommand, State};
@@ -194,7 +194,7 @@ impl ShardFront {
         self.tick_at = now + if self.is_loaded { TICK } else { TICK_LOADING };
         // Keep sending this front's level even after the chat has reached the highest one. Otherwise a
         // restarted member would assume that this front runs an older version.
-        self.feeds[0].ask_level(out);
+        self.feeds.iter().for_each(|feed| feed.ask_level(out));
         self.probe(out);
         self.with_front(now, out, Front::expire_reads);
         self.follow_archiver(now);
@@ -325,7 +325,9 @@ impl ShardFront {
         }
         let level = &mut self.chat.front.feature_level;
         if *level < FEATURE_LEVEL {
-            *level = self.feeds[0].level().max(1);
+            // Up to `ACCESS_LEVEL`, only the directory's log holds records above level 1.
+            let others = self.feeds[1..].iter().map(|feed| feed.level().max(ACCESS_LEVEL));
+            *level = others.fold(self.feeds[0].level(), u8::min).max(*level);
         }
         Ok(())
     }
@@ -400,7 +402,7 @@ impl ShardFront {
         }
         self.has_changed |=
             !matches!(command, Some(Command::Shard(ShardCommand::Post(_)) | Command::Read { .. }));
-        let invitation = self.chat.state.new_invitation(&change);
+        let (invitation, logout) = (self.chat.state.new_invitation(&change), change.logout());
         let outcome = self.chat.state.follow(shard, at_ms, change, receipt);
         if let Some(archive) = &mut self.chat.archive {
             archive.followed(now, &outcome);
@@ -419,6 +421,9 @@ impl ShardFront {
             front.applied(turn, proposal, &outcome);
             if let Some(invitation) = invitation {
                 front.invited(turn, invitation);
+            }
+            if let Some(user) = logout {
+                front.logged_out(turn, user);
             }
         });
     }

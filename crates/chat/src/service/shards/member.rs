@@ -194,9 +194,8 @@ impl Agent for Member {
         self.halted.as_deref()
     }
 
-    /// Only the directory's log holds records of feature level 2.
     fn feature_level(&self) -> u8 {
-        if self.shard == 0 { FEATURE_LEVEL } else { 1 }
+        FEATURE_LEVEL
     }
 
     fn set_feature_level(&mut self, level: u8) {
@@ -254,8 +253,9 @@ impl Member {
                 return;
             }
         };
+        let key = change.key();
         let outcome = self.state.apply_change(at_ms, change);
-        let receipt = self.state.receipt(&outcome);
+        let receipt = self.state.receipt(key, &outcome);
         self.posted += u64::from(matches!(receipt, Receipt::Posted { .. }));
         self.recent.push_back((Bytes::copy_from_slice(record), receipt));
         self.recent_bytes += record.len() + RECORD_OVERHEAD_BYTES;

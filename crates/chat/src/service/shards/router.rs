@@ -301,7 +301,7 @@ impl Lane {
         let post = ShardPost { from, name, conversation, number, timestamp, payload };
         Step::Send(
             Track::Messages(view.shard_of(conversation)),
-            Command::Shard(ShardCommand::Post(post)).into(),
+            Change::with_key(change.key(), Command::Shard(ShardCommand::Post(post))),
         )
     }
 

@@ -58,7 +58,7 @@ pub enum Request {
         position: u64,
         wanted: ReadRequest,
     },
-    /// Reports the front's feature level to the directory, and requests the level of the whole chat. Members
+    /// Reports the front's feature level to a shard, and requests the level that the shard can use. Members
     /// and fronts that support only level 1 do not know this request.
     Level {
         supported: u8,
@@ -104,7 +104,7 @@ pub enum Reply {
         token: u64,
         messages: Messages,
     },
-    /// The highest feature level that the directory's log and all fronts known to this member support.
+    /// The highest feature level that the shard's log and all fronts known to this member support.
     Level {
         level: u8,
     },

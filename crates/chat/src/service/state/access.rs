@@ -1,10 +1,12 @@
-//! Applies [`AccessCommand`]s, and holds their state: the registration mode, invitation codes and bans.
+//! Applies [`AccessCommand`]s, and holds their state: the registration mode, invitation codes, bans and
+//! logouts.
 
 use ovid_agent::WireError;
 use ovid_agent::codec::{Encoded, Reader, encoded};
 use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use super::consent::Consent;
+use super::logouts::Logouts;
 use super::{Command, Effect, Outcome, Refused, State, UserId};
 use crate::service::{AccessCommand, Change, CodeHash, Registration};
 
@@ -15,6 +17,7 @@ pub(super) struct Access {
     codes: SortedMap<CodeHash, Code>,
     /// Each user's ban status, block list and invitations. Entries are created on first use.
     users: SortedMap<UserId, UserAccess>,
+    logouts: SortedMap<UserId, Logouts>,
     dirty: SortedSet<Key>,
 }
 
@@ -39,6 +42,7 @@ enum Key {
     Registration,
     Code(CodeHash),
     UserAccess(UserId),
+    Logouts(UserId),
 }
 
 encoded! { struct Code { uses_left, until_ms } }
@@ -49,6 +53,7 @@ encoded! {
         1 => Registration,
         2 => Code(code),
         3 => UserAccess(user),
+        4 => Logouts(user),
     }
 }
 
@@ -57,6 +62,7 @@ impl State {
     pub(crate) fn apply_change(&mut self, at_ms: u64, change: Change) -> Outcome {
         match change {
             Change::Chat(command) => self.apply(at_ms, command),
+            Change::Keyed(key, post) => self.post_once(at_ms, key, post),
             Change::Access(command) => {
                 self.count_record();
                 self.apply_access(at_ms, command).map_or_else(Outcome::Refused, Outcome::Done)
@@ -99,6 +105,16 @@ impl State {
         let hash = &self.user(user)?.hash;
         let bans = self.access.of_user(user).map_or(0, |access| access.bans);
         Some(if bans == 0 { hash.clone() } else { format!("{hash} {bans}") })
+    }
+
+    /// Whether the user has revoked the token that expires at this time.
+    pub(crate) fn has_logged_out(&self, user: UserId, until_ms: u64) -> bool {
+        self.access.logouts.get(&user).is_some_and(|logouts| logouts.contains(until_ms))
+    }
+
+    /// The first time of expiry from `until_ms` on that a new token of the user can have.
+    pub(crate) fn token_expiry(&self, user: UserId, until_ms: u64) -> u64 {
+        self.access.logouts.get(&user).map_or(until_ms, |logouts| logouts.first_valid(until_ms))
     }
 
     /// Whether a command must be refused because its user is banned or registration is no longer open. A
@@ -158,6 +174,11 @@ impl State {
             }
             AccessCommand::Delete { user } if self.user(user).is_some() => return self.unregister(user),
             AccessCommand::Delete { .. } | AccessCommand::Barrier => {}
+            AccessCommand::LogOut { user, until_ms } => {
+                self.user(user).ok_or(Refused::NoUser)?;
+                self.access.logouts.entry(user).or_default().insert(at_ms, until_ms);
+                self.access.dirty.insert(Key::Logouts(user));
+            }
             AccessCommand::Import { restrictions } => return Ok(self.import_restrictions(restrictions)),
         }
         Ok(Vec::new())
@@ -196,6 +217,9 @@ impl Access {
     pub(super) fn forget(&mut self, user: UserId) {
         if self.users.remove(&user).is_some() {
             self.dirty.insert(Key::UserAccess(user));
+        }
+        if self.logouts.remove(&user).is_some() {
+            self.dirty.insert(Key::Logouts(user));
         }
     }
 
@@ -240,7 +264,8 @@ impl Access {
 
     pub(super) fn all_rows(&self, put: &mut impl FnMut(Vec<u8>, Vec<u8>)) {
         let (codes, users) = (self.codes.keys().copied(), self.users.keys().copied());
-        for key in codes.map(Key::Code).chain(users.map(Key::UserAccess)).chain([Key::Registration]) {
+        let users = users.map(Key::UserAccess).chain(self.logouts.keys().copied().map(Key::Logouts));
+        for key in codes.map(Key::Code).chain(users).chain([Key::Registration]) {
             if let Some(value) = self.value(key) {
                 put((ROW, key).encoded(), value);
             }
@@ -252,6 +277,7 @@ impl Access {
             Key::Registration => self.registration.as_ref().map(Encoded::encoded),
             Key::Code(code) => self.codes.get(&code).map(Encoded::encoded),
             Key::UserAccess(user) => self.users.get(&user).map(Encoded::encoded),
+            Key::Logouts(user) => self.logouts.get(&user).map(Encoded::encoded),
         }
     }
 
@@ -265,6 +291,7 @@ impl Access {
             Key::Registration => self.registration = Some(value.read()?),
             Key::Code(code) => _ = self.codes.insert(code, value.read()?),
             Key::UserAccess(user) => _ = self.users.insert(user, value.read()?),
+            Key::Logouts(user) => _ = self.logouts.insert(user, value.read()?),
         }
         Ok(())
     }

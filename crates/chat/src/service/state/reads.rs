@@ -62,6 +62,13 @@ impl Messages {
     }
 }
 
+impl Stored {
+    /// The bytes that the message counts against [`ReadRequest::bytes_max`].
+    pub(in crate::service) fn size(&self) -> usize {
+        self.payload.len() + self.timestamp.len() + self.sender_name.len()
+    }
+}
+
 impl ReadRequest {
     /// A request for all messages that `reader` may see, oldest first, in results of up to 1,000 messages or
     /// 1 MiB.
@@ -255,7 +262,7 @@ impl<'a> RangeReader<'a> {
             self.full = true;
             return;
         }
-        let bytes = message.payload.len() + message.timestamp.len() + message.sender_name.len();
+        let bytes = message.size();
         if !self.messages.is_empty()
             && (self.messages.len() >= self.wanted.messages_max || self.bytes + bytes > self.wanted.bytes_max)
         {

@@ -5,7 +5,9 @@
 //! - `A` and 1: the registration mode that an admin has set.
 //! - `A` and 2, hash of an invitation code: its remaining uses and its expiry.
 //! - `A` and 3, user (as a varint): the user's ban, block list and invitations.
+//! - `A` and 4, user (as a varint): the tokens that the user has revoked by logging out.
 //! - `F`, source key: the user or conversation created by a file import, and its import progress.
+//! - `K`, idempotency key: the number of the record, and the sender, place and time of its message.
 //! - `Sc`, conversation: in shards other than the first, the version of that shard's copy of the
 //!   conversation.
 //! - `Sn`: in the first shard, the number of shards and the version of the directory (the first shard's list
@@ -121,6 +123,7 @@ impl State {
             put(row_key, client.map(Encoded::encoded));
         });
         self.access.take_rows(&mut put);
+        self.keys.take_rows(&mut put);
         self.sharding.take_rows(&mut put);
         self.take_marks(usize::MAX, &mut put);
         self.take_conversations(&mut put);
@@ -164,8 +167,8 @@ impl State {
     }
 
     /// Serialises the state as a sequence of row keys and values. In a sharded chat, a front (a client-facing
-    /// agent) builds its view from these summaries. The messages and the progress of imports from other
-    /// clusters are omitted.
+    /// agent) builds its view from these summaries. The messages, their idempotency keys and the
+    /// progress of imports from other clusters are omitted.
     pub(in crate::service) fn summary(&self) -> Bytes {
         let mut bytes = Vec::new();
         let mut put = |key: Vec<u8>, value: Vec<u8>| put_row(&key, &value, &mut bytes);
@@ -278,6 +281,7 @@ impl State {
         match key.byte()? {
             super::access::ROW => self.access.restore_row(&mut key, &mut value)?,
             b'F' => _ = self.from_files.insert(key.read()?, value.read()?),
+            super::keys::ROW => self.keys.insert(key.read()?, value.read()?),
             super::sharding::ROW => self.sharding.restore_row(&mut key, &mut value)?,
             b'c' => {
                 let (id, conversation) = (ConversationId(key.word()?), read_conversation(&mut value)?);

@@ -22,8 +22,8 @@ use super::page::PageStart;
 use super::posts::{NewMessage, next_message_time};
 use super::sharding::{MessageNumber, ShardCommand, ShardPost, Sharding};
 use super::{
-    ClientInstance, Command, Conversation, ConversationId, Effect, Outcome, ReadRequest, Refused, Sequence,
-    State, Stored, UserId,
+    ClientInstance, Command, Conversation, ConversationId, Effect, MessageKey, Original, Outcome, Place,
+    ReadRequest, Refused, Sequence, State, Stored, UserId,
 };
 use crate::service::Change;
 
@@ -50,6 +50,12 @@ pub enum Receipt {
         time_ms: u64,
         first: Sequence,
     },
+    /// The message has the idempotency key of this earlier one.
+    Repeated {
+        sender: UserId,
+        place: Place,
+        time_ms: u64,
+    },
 }
 
 encoded! {
@@ -57,6 +63,7 @@ encoded! {
         1 => Done,
         2 => Refused(why),
         3 => Posted { sequence, time_ms, first },
+        4 => Repeated { sender, place, time_ms },
     }
 }
 
@@ -111,8 +118,8 @@ impl State {
         version > self.sharding.version
     }
 
-    /// The receipt for the record that a shard has just applied.
-    pub(in crate::service) fn receipt(&self, outcome: &Outcome) -> Receipt {
+    /// The receipt for the record that a shard has just applied. `key` is the record's idempotency key.
+    pub(in crate::service) fn receipt(&self, key: Option<MessageKey>, outcome: &Outcome) -> Receipt {
         match outcome {
             Outcome::Refused(why) => Receipt::Refused(*why),
             Outcome::Done(effects) => match effects.first() {
@@ -121,7 +128,10 @@ impl State {
                         self.conversation(*conversation).map_or(message.sequence, Conversation::first);
                     Receipt::Posted { sequence: message.sequence, time_ms: message.time_ms, first }
                 }
-                _ => Receipt::Done,
+                _ => match key.and_then(|key| self.original(key)) {
+                    Some(Original { sender, place, time_ms }) => Receipt::Repeated { sender, place, time_ms },
+                    None => Receipt::Done,
+                },
             },
         }
     }
@@ -137,8 +147,14 @@ impl State {
         // A view's record count is the total over all shards. Set it here, so that a record counts once
         // whether or not it goes through `apply`.
         let records = self.numbers.records + 1;
+        // Only the shard knows all keys. The view learns those that a response needs.
+        if let (Some(key), Receipt::Repeated { sender, place, time_ms }) = (change.key(), receipt) {
+            self.remember_key(key, Original { sender, place, time_ms });
+        }
         let outcome = match change {
-            Change::Chat(command) => self.follow_command(shard, at_ms, command, receipt),
+            Change::Chat(command) | Change::Keyed(_, command) => {
+                self.follow_command(shard, at_ms, command, receipt)
+            }
             change @ Change::Access(_) => self.apply_change(at_ms, change),
         };
         self.numbers.records = records;

@@ -99,7 +99,8 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let plan = Plan { seed, ..MessengerScenario.default_plan() };
-        let setting = Setting { clusters: 1, lost: None, quirks: false, irc: true, ..Setting::of(&plan) };
+        let setting =
+            Setting { clusters: 1, lost: None, quirks: false, gateways: true, ..Setting::of(&plan) };
         let mut chat = Chat::new(&plan, setting, |messenger| messenger);
         chat.users.clear();
         let mut world = World::new(chat.settings(&plan));

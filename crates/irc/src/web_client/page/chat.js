@@ -2,6 +2,7 @@
 // `#?words` a search. A suffix `@id` scrolls to that message.
 
 const addressOf = (name, id = "") => `#${encodeURIComponent(name)}${id && `@${encodeURIComponent(id)}`}`;
+const UNREACHABLE = "The chat is unreachable. Until it is back, you cannot send or receive messages.";
 const isWide = matchMedia("(min-width: 1001px)");
 
 // Navigation
@@ -17,8 +18,7 @@ async function followAddress() {
     chat.search = { words: decodeURIComponent(address.slice(1)), messages: null };
     byId("search").value = chat.search.words;
     show();
-    await attempt(async () => Object.assign(chat.search, await ask("GET", `search?q=${encodeURIComponent(chat.search.words)}`)));
-    return show();
+    return toMoreMatches();
   }
   byId("search").value = "";
   const name = decodeURIComponent(address.split("@")[0]);
@@ -90,7 +90,7 @@ function show() {
   const { open, search } = chat;
   document.body.dataset.open = open?.name ?? "";
   setText(byId("name"), search ? `Search: ${search.words}` : open?.name ?? "");
-  const about = search?.complete === false ? "Not all messages were searched." : open?.channel?.topic;
+  const about = search?.complete === false ? "There may be more matches." : open?.channel?.topic;
   setText(byId("topic"), about ?? "");
   byId("topic").title = byId("topic").textContent;
   byId("write").hidden = !open;
@@ -157,6 +157,7 @@ function showMessages() {
   };
   fill(byId("messages"), rows, ({ key }) => key, makeRow, (row, entry) => showRow(row, entry, retry));
   byId("earlier").hidden = !open?.hasEarlier || !messages.length;
+  byId("more").hidden = !search?.cursor;
   byId("newest").hidden = !open?.hasNewer;
   const isLoading = search ? !search.messages : open && !open.messages;
   const none = search ? "No message has all these words." : open ? "Nobody has written here yet." : "Choose a conversation, or open a new one.";
@@ -220,7 +221,7 @@ async function openName(name) {
   } else {
     // Normalise the nickname's case. The lookup may fail, because some services know a user only after the
     // first message.
-    const person = await ask("GET", `people/${encodeURIComponent(name)}`).catch(() => null);
+    const person = await ask("GET", pathOf(name)).catch(() => null);
     if (person) name = person.nick;
   }
   remark("");
@@ -232,7 +233,7 @@ async function openName(name) {
 
 async function removeMember(channel, nick) {
   // A removal closes all invitations.
-  if (await attempt(() => ask("DELETE", `${pathOf(channel)}/members/${encodeURIComponent(nick)}`))) byId("invitation").hidden = true;
+  if (await attempt(() => ask("DELETE", `${pathOf(channel)}/members/${segmentOf(nick)}`))) byId("invitation").hidden = true;
   loadWho();
 }
 
@@ -272,6 +273,11 @@ async function toEarlier() {
   scroll.scrollTop = scroll.scrollHeight - behind;
 }
 
+async function toMoreMatches() {
+  await attempt(() => loadMatches(chat.search));
+  show();
+}
+
 function onKey(event) {
   if (event.key === "Escape") {
     byId("remark").replaceChildren();
@@ -297,6 +303,7 @@ const listeners = {
   async hello({ anew, nick }) {
     chat.own = nick;
     setText(byId("own"), nick);
+    endRemark(UNREACHABLE);
     if (!anew) return;
     for (const conversation of chat.conversations.values()) conversation.messages = null;
     chat.deliveries.clear();
@@ -322,14 +329,14 @@ const listeners = {
     show();
   },
   async joined({ nick, channel }) {
-    if (isOwn(nick)) endRemark(`has removed you from ${channel}.`);
+    if (isOwn(nick)) endRemark(`no longer a member of ${channel}.`);
     if (isOwn(nick)) await attempt(() => Promise.all([loadConversations(), loadOverview()]));
     changed(channel);
   },
   async left({ nick, channel, by }) {
     if (by && chat.open?.name === channel) byId("invitation").hidden = true;
     if (channel && isOwn(nick)) {
-      if (by) remark(`${by} has removed you from ${channel}.`);
+      remark(`${by ? `${by} has removed you from ${channel}. ` : ""}You are no longer a member of ${channel}.`);
       await attempt(loadConversations);
       if (chat.open?.name === channel) location.hash = "";
       await attempt(loadOthers);
@@ -402,21 +409,37 @@ function changed(channel = null) {
 
 /** Reloads the page after the session has ended. Unsent messages and drafts are preserved. */
 function begin() {
-  // A reload could abort the response that deletes the cookie.
-  if (!chat.isLeaving) location.reload();
+  // A reload could abort the response that deletes the cookie or confirms a new password.
+  if (!chat.awaitsEnd) location.reload();
 }
 
 async function onBreak() {
   const service = await ask("GET", "service").catch(() => null);
-  if (service && !service.own) begin();
+  if (!service) remark(UNREACHABLE);
+  else if (!service.own) begin();
 }
 
 // Startup
 
+/** Wraps `act` so that it is ignored while an earlier call is pending, as after a double click. */
+function oneAtATime(act) {
+  let isPending = false;
+  return async () => {
+    if (isPending) return;
+    isPending = true;
+    try {
+      await act();
+    } finally {
+      isPending = false;
+    }
+  };
+}
+
 function onSubmit(id, act) {
+  const submit = oneAtATime(act);
   byId(id).addEventListener("submit", (event) => {
     event.preventDefault();
-    act();
+    submit();
   });
 }
 
@@ -433,7 +456,7 @@ function listen() {
   onSubmit("invite", async () => {
     const nick = byId("invite-name").value.trim();
     const { name } = chat.open;
-    if (!(await attempt(() => ask("PUT", `${pathOf(name)}/members/${encodeURIComponent(nick)}`, {})))) return;
+    if (!(await attempt(() => ask("PUT", `${pathOf(name)}/members/${segmentOf(nick)}`, {})))) return;
     byId("invite-name").value = "";
     remark(`You have invited ${nick} to ${name}.`);
   });
@@ -452,6 +475,7 @@ function listen() {
   byId("members").addEventListener("click", () => isWide.matches || togglePeople(false));
   byId("leave").addEventListener("click", leave);
   byId("earlier").addEventListener("click", toEarlier);
+  byId("more").addEventListener("click", toMoreMatches);
   byId("newest").addEventListener("click", toNewest);
   window.addEventListener("pagehide", () => {
     keepDraft();
@@ -468,6 +492,7 @@ async function start() {
   const { name, own, nick, password } = chat.service;
   setText(byId("title"), name);
   if (!own) return logIn();
+  sessionStorage.removeItem("farewell");
   chat.own = own.nick;
   restoreUnsent();
   byId("exit").hidden = Boolean(nick) && !password;

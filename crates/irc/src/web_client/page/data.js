@@ -11,6 +11,8 @@ const chat = {
   own: "",
   /** Whether the user is logging out. */
   isLeaving: false,
+  /** Whether a request is pending that ends the session if it succeeds. */
+  awaitsEnd: false,
   conversations: new Map(),
   /** Channels that can be joined. */
   others: [],
@@ -40,7 +42,9 @@ const isChannel = (name) => name.startsWith("#");
 /** Whether `name` is an invitation to a private Herd group. */
 const isInvitation = (name) => name.startsWith("herd-invite-");
 const isOwn = (nick) => nick === chat.own;
-const pathOf = (name) => `${isChannel(name) ? "channels" : "people"}/${encodeURIComponent(name)}`;
+/** Encodes a name for a path. Browsers would remove the segments `.` and `..`. */
+const segmentOf = (name) => (/^\.\.?$/.test(name) ? `@${name}` : encodeURIComponent(name));
+const pathOf = (name) => `${isChannel(name) ? "channels" : "people"}/${segmentOf(name)}`;
 
 /** Returns the conversation with this name, creating it if necessary. */
 function conversationOf(name) {
@@ -112,10 +116,10 @@ async function loadMessages(conversation, around = "") {
   // Buffer the messages that arrive in the meantime, since the response may lack them.
   conversation.early = [];
   const query = around ? `&around=${encodeURIComponent(around)}` : "";
-  const { messages } = await ask("GET", `${pathOf(conversation.name)}/messages?limit=${MESSAGES_LOADED}${query}`);
+  const { messages, more } = await ask("GET", `${pathOf(conversation.name)}/messages?limit=${MESSAGES_LOADED}${query}`);
   conversation.messages = messages;
-  conversation.hasEarlier = messages.length >= (around ? 1 : MESSAGES_LOADED);
-  conversation.hasNewer = Boolean(around);
+  conversation.hasEarlier = more;
+  conversation.hasNewer = more && Boolean(around);
   for (const message of conversation.early ?? []) addMessage(conversation, message);
   conversation.early = null;
 }
@@ -124,9 +128,22 @@ async function loadEarlier(conversation) {
   const first = conversation.messages.find(({ id }) => id);
   if (!first) return;
   const query = `limit=${MESSAGES_LOADED}&before=${encodeURIComponent(first.id)}`;
-  const { messages } = await ask("GET", `${pathOf(conversation.name)}/messages?${query}`);
+  const { messages, more } = await ask("GET", `${pathOf(conversation.name)}/messages?${query}`);
+  // Another request may have loaded these messages, or replaced the list, in the meantime.
+  if (conversation.messages?.find(({ id }) => id) !== first) return;
   conversation.messages = [...messages, ...conversation.messages];
-  conversation.hasEarlier = messages.length >= MESSAGES_LOADED;
+  conversation.hasEarlier = more;
+}
+
+/** Loads the next matches of a search. The server may need several requests to find any. */
+async function loadMatches(search) {
+  const wanted = (search.messages?.length ?? 0) + MESSAGES_LOADED;
+  do {
+    const { cursor = "" } = search;
+    const found = await ask("GET", `search?q=${encodeURIComponent(search.words)}&cursor=${encodeURIComponent(cursor)}`);
+    if (cursor !== (search.cursor ?? "")) return;
+    Object.assign(search, found, { messages: [...(search.messages ?? []), ...found.messages] });
+  } while (search.cursor && search === chat.search && search.messages.length < wanted);
 }
 
 /** Inserts a message in time order, unless it is a duplicate. */

@@ -18,9 +18,9 @@ async function resume() {
       remark("");
       return start();
     }
-    if (error.status === 403) {
+    if (error.status === 401) {
       remark("");
-      setText(byId("enter-error"), error.message);
+      if (!sessionStorage.getItem("farewell")) setText(byId("enter-error"), error.message);
       return offerToEnter();
     }
     remark(`Trying to log you in again: ${error.message}`);
@@ -32,6 +32,8 @@ function offerToEnter() {
   const { name, accounts, registration, password, nick } = chat.service;
   setText(byId("enter-title"), name);
   setText(byId("greeting"), registration === "closed" ? "Registration is closed. Ask the admin if you need an account." : "");
+  setText(byId("farewell"), sessionStorage.getItem("farewell") ?? "");
+  sessionStorage.removeItem("farewell");
   document.title = name;
   byId("nick").readOnly = Boolean(nick);
   byId("nick").value ||= nick ?? "";
@@ -64,15 +66,26 @@ async function enter(form) {
   }
 }
 
-async function logOut() {
+/** Sends a request that ends the session. The page reloads once `act` has returned what to tell the user. */
+async function endSession(act) {
+  chat.awaitsEnd = true;
+  try {
+    sessionStorage.setItem("farewell", await act());
+    location.reload();
+  } catch (error) {
+    chat.awaitsEnd = false;
+    remark(error.message);
+  }
+}
+
+const logOut = () => endSession(async () => {
+  const error = await ask("DELETE", "session").catch((error) => error);
+  // With these statuses too, the server has ended the session and deleted the cookie.
+  if (error && ![401, 503].includes(error.status)) throw new Error(`You are still logged in: ${error.message}`);
   // Do not save unsent messages, so that the next user does not see them.
   chat.isLeaving = true;
-  // The server also deletes the cookie of a session that it no longer knows.
-  const error = await ask("DELETE", "session").catch((error) => error);
-  chat.isLeaving = !error || error.status === 401;
-  if (chat.isLeaving) location.reload();
-  else remark(`You are still logged in: ${error.message}`);
-}
+  return error?.status === 503 ? `${error.message}.` : "You are logged out.";
+});
 
 function togglePasswordForm() {
   const form = byId("change-password");
@@ -83,17 +96,19 @@ function togglePasswordForm() {
   byId("old-password").focus();
 }
 
-/** On success the server ends the session, and the page asks for the new password. */
-const changePassword = () => ask("PATCH", "session", { old_password: byId("old-password").value, password: byId("new-password").value });
+const changePassword = () => endSession(async () => {
+  await ask("PATCH", "session", { old_password: byId("old-password").value, password: byId("new-password").value });
+  return "Your password is changed. Log in with the new one.";
+});
 
 function listenToLogin() {
   byId("to-password").addEventListener("click", togglePasswordForm);
-  onSubmit("change-password", () => attempt(changePassword));
+  onSubmit("change-password", changePassword);
   onSubmit("enter", () => {
     const valueOf = (id) => byId(id).value || null;
     const [nick, invitation] = [byId("nick").value.trim(), byId("code").value.trim()];
-    enter({ nick, password: valueOf("password"), register: byId("register").checked, invitation, server_password: valueOf("server-password") });
+    return enter({ nick, password: valueOf("password"), register: byId("register").checked, invitation, server_password: valueOf("server-password") });
   });
   byId("register").addEventListener("change", showCodeField);
-  byId("exit").addEventListener("click", logOut);
+  byId("exit").addEventListener("click", oneAtATime(logOut));
 }

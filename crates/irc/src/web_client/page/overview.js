@@ -10,7 +10,7 @@ async function loadOverview() {
 }
 
 function showOverview() {
-  const { open, search, overview: { connection, guide, invitations, blocked, founds, writes_invitations, changes_password } } = chat;
+  const { open, search, overview: { connection, guide, invitations, blocked, founds, writes_invitations, changes_password, exports } } = chat;
   byId("node").hidden = !connection;
   if (connection) setState(byId("node"), connection.connected ? "good" : "warn", connection.text);
   // A phone has no room for the second pane, so it shows the guide in the list.
@@ -18,6 +18,7 @@ function showOverview() {
   showGuide(byId("side-guide"), guide);
   byId("new-group").hidden = !founds;
   byId("to-password").hidden = !changes_password;
+  byId("export").hidden = !exports;
   if (writes_invitations) byId("open-name").placeholder = "#group or invitation";
   byId("to-invite").hidden = !open?.channel;
   byId("new-invitation").hidden = !writes_invitations || !open?.channel?.by_invitation;
@@ -100,7 +101,7 @@ function listenToOverview() {
     togglePeople(true);
     byId("invite-name").focus();
   });
-  onClick("new-invitation", () => attempt(createInvitation));
+  onClick("new-invitation", oneAtATime(() => attempt(createInvitation)));
   onClick("copy", () => attempt(copyInvitation));
   onClick("block", () => block(chat.open.name, !chat.overview.blocked.includes(chat.open.name)));
 }

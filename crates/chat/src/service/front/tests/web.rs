@@ -1,5 +1,9 @@
 //! Tests of the web page and the HTTP API.
 
+mod history;
+mod retries;
+mod sessions;
+
 use ovid_agent::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 
@@ -204,7 +208,7 @@ fn a_login_survives_a_restart_and_all_tabs_share_the_new_session() {
         browse(&mut cluster, &mut cookie, HttpRequest::new("GET", "/v1/service")).read().expect("JSON");
     assert_eq!((&service["own"], &service["resumable"]), (&Value::Null, &json!(true)));
     let mut forged = format!("{}AAAA", &cookie[..cookie.len() - 4]);
-    assert_eq!(browse(&mut cluster, &mut forged, resumption()).status, 403);
+    assert_eq!(browse(&mut cluster, &mut forged, resumption()).status, 401);
     let tabs = [(); 2].map(|()| cluster.send_http(0, &resumption().with_header("cookie", cookie.clone())));
     let [one, other] = tabs.map(|tab| cluster.response(0, tab).read::<Value>().expect("JSON"));
     assert_eq!((&one["own"]["nick"], &one["token"]), (&json!("Ann.Lee"), &other["token"]));
@@ -230,7 +234,7 @@ fn a_login_is_kept_while_the_cluster_cannot_verify_it() {
 fn logging_out_after_a_restart_deletes_the_cookie() {
     let (mut cluster, mut cookie) = restarted();
     browse(&mut cluster, &mut cookie, HttpRequest::new("DELETE", "/v1/session"));
-    assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 403);
+    assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 401);
 }
 
 #[test]
@@ -245,7 +249,7 @@ fn a_ban_a_new_password_or_a_deletion_ends_a_login() {
         assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 201);
         cluster.admin(command(cluster.user_id("Ann.Lee")));
         assert_eq!(browse(&mut cluster, &mut cookie, HttpRequest::new("GET", "/v1/channels")).status, 401);
-        assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 403);
+        assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 401);
         assert!(cookie.ends_with('='), "the cookie is deleted: {cookie}");
     }
 }

@@ -3,17 +3,21 @@
 //! Other programs parse this format, so fields and line types may be added, but not changed or removed. Such
 //! additions do not change the version number.
 
-use std::io::{self, Write};
-
+use data_encoding::HEXLOWER;
+use ovid_irc::wire::time_of;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::proto::Message;
+use crate::service::{self, Conversation, ConversationId, Sequence, State, UserId};
 
 /// The name of the format, which appears in the first line of an export.
-pub(in crate::cli) const FORMAT: &str = "ovid-chat";
-pub(in crate::cli) const VERSION: u32 = 1;
+pub(crate) const FORMAT: &str = "ovid-chat";
+pub(crate) const VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub(in crate::cli) enum Line {
+pub(crate) enum Line {
     /// The first line.
     Export(Head),
     User(UserLine),
@@ -34,7 +38,7 @@ pub(in crate::cli) enum Line {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::cli) struct Head {
+pub(crate) struct Head {
     pub format: String,
     pub version: u32,
     /// The time at which the export was created.
@@ -48,7 +52,7 @@ pub(in crate::cli) struct Head {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::cli) struct UserLine {
+pub(crate) struct UserLine {
     /// Distinguishes the user from a later one with the same name. Absent in exports from running servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
@@ -67,14 +71,14 @@ pub(in crate::cli) struct UserLine {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::cli) enum Kind {
+pub(crate) enum Kind {
     /// Between two users, or from a user to themselves.
     Direct,
     Group,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::cli) struct ConversationLine {
+pub(crate) struct ConversationLine {
     pub id: u64,
     pub kind: Kind,
     /// The name of a group.
@@ -94,7 +98,7 @@ pub(in crate::cli) struct ConversationLine {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::cli) struct MemberLine {
+pub(crate) struct MemberLine {
     pub name: String,
     /// The number of the last message that the member has read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -106,7 +110,7 @@ pub(in crate::cli) struct MemberLine {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::cli) struct MessageLine {
+pub(crate) struct MessageLine {
     pub conversation: u64,
     pub number: u64,
     /// The time at which the chat accepted the message.
@@ -123,16 +127,121 @@ pub(in crate::cli) struct MessageLine {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::cli) struct End {
+pub(crate) struct End {
     pub users: u64,
     pub conversations: u64,
     pub messages: u64,
 }
 
+/// The counts and the checksum of the lines written so far.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    pub counts: End,
+    hash: Sha256,
+}
+
+impl Tally {
+    /// Counts a line, and returns its bytes.
+    pub(crate) fn add(&mut self, line: &Line) -> Vec<u8> {
+        match line {
+            Line::User(_) => self.counts.users += 1,
+            Line::Conversation(_) => self.counts.conversations += 1,
+            Line::Message(_) => self.counts.messages += 1,
+            Line::Export(_) | Line::End { .. } | Line::Unknown => {}
+        }
+        let bytes = line.bytes();
+        self.hash.update(&bytes);
+        bytes
+    }
+
+    /// The line that completes the export.
+    pub(crate) fn end(&self) -> Line {
+        Line::End { counts: self.counts, sha256: Some(HEXLOWER.encode(&self.hash.clone().finalize())) }
+    }
+}
+
+impl UserLine {
+    pub(crate) fn of(state: &State, id: UserId) -> Option<Self> {
+        let user = state.user(id)?;
+        Some(Self {
+            id: Some(id.0),
+            name: user.name.to_string(),
+            email: user.email.clone(),
+            home: state.home(id).map(|home| home.cluster.tag.clone()),
+            banned: state.is_banned(id),
+            blocked: state.blocked(id).map(str::to_owned).collect(),
+        })
+    }
+}
+
+impl MessageLine {
+    /// Describes a message as a client receives it.
+    pub(crate) fn of(conversation: u64, message: Message) -> Self {
+        Self {
+            conversation,
+            number: message.position.map_or(0, |position| position.sequence),
+            time: time_of(message.time_ms.and_then(|time| u64::try_from(time).ok()).unwrap_or_default()),
+            from: message.sender_id,
+            deleted: false,
+            client_time: Some(message.timestamp).filter(|time| !time.is_empty()),
+            text: message.payload,
+        }
+    }
+}
+
 impl ConversationLine {
+    /// Describes a conversation. `first` is the number of its first exported message.
+    pub(crate) fn of(
+        state: &State,
+        id: ConversationId,
+        conversation: &Conversation,
+        first: Sequence,
+    ) -> Self {
+        let name = |user: UserId| state.user(user).map(|user| user.name.to_string()).unwrap_or_default();
+        let member = |user: UserId| {
+            let sees_from = conversation.since(user).map_or(1, |since| since.0 + 1);
+            MemberLine {
+                name: name(user),
+                read: state.mark(user, id).map(|mark| mark.0),
+                first: (sees_from > first.0).then_some(sees_from),
+            }
+        };
+        let members = conversation.members().map(member).collect();
+        let line = Self {
+            id: id.0,
+            kind: Kind::Direct,
+            name: None,
+            maker: None,
+            people: Vec::new(),
+            cluster: None,
+            members,
+        };
+        match conversation.kind() {
+            service::Kind::Direct(one, other) if one == other => Self { people: vec![name(*one)], ..line },
+            service::Kind::Direct(one, other) => Self { people: vec![name(*one), name(*other)], ..line },
+            service::Kind::Former { user, name: gone } => {
+                Self { people: vec![name(*user), gone.to_string()], ..line }
+            }
+            service::Kind::Group { name: group, maker } => {
+                Self { kind: Kind::Group, name: Some(group.to_string()), maker: Some(name(*maker)), ..line }
+            }
+            service::Kind::Foreign { cluster, name: group, is_group: true, .. } => Self {
+                kind: Kind::Group,
+                name: Some(group.to_string()),
+                cluster: Some(cluster.to_string()),
+                ..line
+            },
+            service::Kind::Foreign { user, cluster, name: other, is_group: false } => Self {
+                people: vec![name(*user), other.to_string()],
+                cluster: Some(cluster.to_string()),
+                ..line
+            },
+        }
+    }
+
     /// Removes the details that the member `user` may not see: how far other members have read, and whether
     /// the other participant of a direct conversation still exists. Also lists `user` first.
-    pub(in crate::cli) fn seen_by(mut self, user: &str) -> Self {
+    pub(crate) fn seen_by(mut self, user: &str) -> Self {
         self.people.sort_by_key(|name| name != user);
         if self.kind == Kind::Direct {
             self.members.retain(|member| member.name == user);
@@ -147,9 +256,20 @@ impl ConversationLine {
 }
 
 impl Line {
-    /// Writes the line with its newline.
-    pub(in crate::cli) fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        let mut line = serde_json::to_string(self)?;
+    /// The first line. `user` is set if the export contains only that user's data.
+    pub(crate) fn head(unix_ms: u64, cluster: Option<&[u8]>, user: Option<&str>) -> Self {
+        Self::Export(Head {
+            format: FORMAT.to_owned(),
+            version: VERSION,
+            time: time_of(unix_ms),
+            cluster: cluster.map(|identity| HEXLOWER.encode(identity)),
+            user: user.map(str::to_owned),
+        })
+    }
+
+    /// The line with its newline.
+    fn bytes(&self) -> Vec<u8> {
+        let mut line = serde_json::to_string(self).expect("a line has only texts and numbers");
         // Escape the following characters, which are valid in JSON but which some programs treat as line
         // breaks. They can only occur inside strings, so a plain replacement is safe.
         for (separator, escape) in [('\u{85}', "\\u0085"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")] {
@@ -158,7 +278,7 @@ impl Line {
             }
         }
         line.push('\n');
-        out.write_all(line.as_bytes())
+        line.into_bytes()
     }
 }
 
@@ -178,9 +298,7 @@ mod tests {
             client_time: None,
             text: text.to_owned(),
         });
-        let mut bytes = Vec::new();
-        line.write(&mut bytes).expect("writing to a vector cannot fail");
-        let written = String::from_utf8(bytes).expect("UTF-8");
+        let written = String::from_utf8(line.bytes()).expect("UTF-8");
         let begin = r#"{"type":"message","conversation":1,"number":2,"time":"2026-12-22T10:00:00.000Z","from":"ann","text":"#;
         assert!(written.starts_with(begin), "{written}");
         let is_separator = |letter: char| letter.is_control() || "\u{2028}\u{2029}".contains(letter);

@@ -207,12 +207,12 @@ class Events(unittest.TestCase):
 
     def test_unread_messages_come_first_and_once(self) -> None:
         with fake_herd() as server, connect(server) as herd:
-            server.unread = [message(f"{number}", "bob", f"u{number}") for number in range(250)]
+            server.unread = [message(f"{number}", "bob", f"u{number}") for number in range(1250)]
             server.happen("message", server.unread[-1])
             server.say("new")
-            self.assertEqual(texts(herd.events(), 251), [*(f"{number}" for number in range(250)), "new"])
+            self.assertEqual(texts(herd.events(), 1251), [*(f"{number}" for number in range(1250)), "new"])
             server.restart()
-            server.unread.append(message("while the server was away", "bob", "u250"))
+            server.unread.append(message("while the server was away", "bob", "u1250"))
             self.assertEqual(texts(herd.events(), 2), ["Missed", "while the server was away"])
 
     def test_two_iterators_get_the_same_events(self) -> None:

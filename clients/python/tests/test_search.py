@@ -42,3 +42,16 @@ class Searching(unittest.TestCase):
             [line.split("] ", 1)[-1] for line in said],
             ["me: green Tea (in #club)", "me: buy tea (with ann)", "* 2 found", "* 0 found"],
         )
+
+    def test_a_search_returns_more_than_one_reply_holds(self) -> None:
+        servers = Servers(1)
+        self.addCleanup(servers.close)
+        texts = [f"tea {number}" for number in range(130)]
+        with Client("ann", "secret", servers.addresses, timeout=60) as ann:
+            ann.register()
+            for text in texts:
+                ann.send("ann", text)
+            for limit in (120, 130, 500):
+                found = ann.search("tea", limit=limit)
+                self.assertEqual([one.text for one in found.messages], texts[::-1][:limit])
+                self.assertEqual(found.complete, limit >= len(texts))

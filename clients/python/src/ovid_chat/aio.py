@@ -256,7 +256,7 @@ class AsyncClient:
         limit: int = 50,
     ) -> History:
         """The last messages with a user, or of a group: those before a place (`History.before`), of a time or later, or
-        before a time. The server may give fewer than `limit`."""
+        before a time. There are fewer than `limit` only if there are no more, or at 1,000 messages or 1 MiB."""
         name = name_of("the name", name)
         history = pb.History(limit=limit)
         if before is not None:
@@ -272,14 +272,19 @@ class AsyncClient:
         return found
 
     async def search(self, words: str, *, conversation: int | None = None, limit: int = 50) -> Found:
-        """The newest messages with all these words, in one conversation (`Conversation.id`) or in all. The server may
-        give fewer than `limit`."""
-        search = pb.SearchRequest(
-            words=text_of("the search text", words), conversation=conversation, limit=limit
-        )
-        route = pb.Route(path=pb.Route.MESSAGES_REQUEST, search=search)
-        found: Found = await self._request(route, lambda answer: _found(answer, self._core.cluster))
-        return found
+        """The newest messages with all these words, in one conversation (`Conversation.id`) or in all. There are fewer
+        than `limit` only if there are no more."""
+        words = text_of("the search text", words)
+        messages: tuple[Message, ...] = ()
+        rest = None
+        while True:
+            search = pb.SearchRequest(words=words, conversation=conversation, limit=limit - len(messages))
+            route = pb.Route(path=pb.Route.MESSAGES_REQUEST, search=search, messagesRequest=rest)
+            page, cursor = await self._request(route, lambda answer: _found(answer, self._core.cluster))
+            messages += page.messages
+            if not cursor or len(messages) >= limit:
+                return Found(messages, page.complete)
+            rest = pb.MessagesRequest(type=pb.MessagesRequest.USER, id=cursor)
 
     # Groups, conversations, presence.
 
@@ -442,8 +447,9 @@ def _history(route: pb.Route, cluster: bytes) -> History:
     return History(messages, end.before if more else None)
 
 
-def _found(route: pb.Route, cluster: bytes) -> Found:
-    return Found(_history(route, cluster).messages, not route.historyEnd.more)
+def _found(route: pb.Route, cluster: bytes) -> tuple[Found, str]:
+    """A page of matches, and the cursor for the next one."""
+    return Found(_history(route, cluster).messages, not route.historyEnd.more), route.messagesResponse.id
 
 
 def _conversations(route: pb.Route) -> list[Conversation]:

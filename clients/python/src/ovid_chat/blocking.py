@@ -214,13 +214,13 @@ class Client:
         limit: int = 50,
     ) -> History:
         """The last messages with a user, or of a group: those before a place (`History.before`), of a time or later, or
-        before a time. The server may give fewer than `limit`."""
+        before a time. There are fewer than `limit` only if there are no more, or at 1,000 messages or 1 MiB."""
         asked = self._client.history(name, group=group, before=before, since=since, until=until, limit=limit)
         return self._wait(asked)
 
     def search(self, words: str, *, conversation: int | None = None, limit: int = 50) -> Found:
-        """The newest messages with all these words, in one conversation (`Conversation.id`) or in all. The server may
-        give fewer than `limit`."""
+        """The newest messages with all these words, in one conversation (`Conversation.id`) or in all. There are fewer
+        than `limit` only if there are no more."""
         return self._wait(self._client.search(words, conversation=conversation, limit=limit))
 
     def create_group(self, name: str) -> None:

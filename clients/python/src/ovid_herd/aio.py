@@ -9,7 +9,7 @@ from typing import Any
 
 from ovid_herd.errors import Invalid
 from ovid_herd.events import Reader
-from ovid_herd.history import Place, conversations, history, id_of, path_of, query_of
+from ovid_herd.history import Place, conversations, history, id_of, path_of, query_of, search
 from ovid_herd.model import (
     Conversation,
     Event,
@@ -137,13 +137,9 @@ class AsyncClient:
         return await history(self._session, where, limit, *(given[0] if given else ()))
 
     async def search(self, words: str, where: str | None = None, limit: int = 50) -> Found:
-        """Messages that have all these words, in one conversation or in all; at most 100. The newest one is
-        first."""
+        """Messages that have all these words, in one conversation or in all. The newest one is first."""
         name = None if where is None else where[1:] if where.startswith("@") else name_of_group(where)
-        data = await self._session.call("GET", f"/v1/search{query_of(q=words, limit=limit, **{'in': name})}")
-        found = Found(self._message(one) for one in data["messages"])
-        found.complete = data["complete"]
-        return found
+        return await search(self._session, words, name, limit)
 
     async def delete(self, message: Message) -> None:
         """Removes a message, if the server can do that."""

@@ -145,8 +145,7 @@ class Client:
         return self._wait(found)
 
     def search(self, words: str, where: str | None = None, limit: int = 50) -> Found:
-        """Messages that have all these words, in one conversation or in all; at most 100. The newest one is
-        first."""
+        """Messages that have all these words, in one conversation or in all. The newest one is first."""
         return self._wait(self._client.search(words, where, limit))
 
     def delete(self, message: Message) -> None:

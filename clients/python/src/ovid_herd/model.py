@@ -81,7 +81,7 @@ class Found(list[Message]):
     """The result of a search, the newest message first."""
 
     complete = True
-    """Whether the server has searched everything."""
+    """Whether there are no further matches."""
 
 
 @dataclass(frozen=True)

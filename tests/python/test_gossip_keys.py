@@ -52,6 +52,18 @@ class OperatorTest(AgentCase):
             ],
         )
 
+    def test_groups_restored_from_one_file_issue_different_fencing_tokens(self) -> None:
+        file, indexes = self.folder / "keys.json", []
+        for host in 1, 2:
+            agent = self.agent(host, "n1")
+            agent.start_ovid("--voters", "1")
+            self.assertTrue(wait_for(lambda it=agent: kv(it, "put", "a", "b").returncode == 0, LIMIT_SECONDS))
+            if not file.exists():
+                self.ok(kv(agent, "backup", str(file)))
+            self.ok(kv(agent, "restore", str(file)))
+            indexes.append(agent.request("GET", "kv/a")[1][0]["ModifyIndex"])
+        self.assertLess(indexes[0] + 1000, indexes[1])
+
     def test_a_damaged_file_is_refused_and_one_without_checksums_is_not(self) -> None:
         (agent,) = self.voters(1)
         file = self.folder / "keys.json"

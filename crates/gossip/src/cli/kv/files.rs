@@ -195,6 +195,8 @@ pub(super) fn restore(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()
             .context("nothing was restored")?;
         bar.inc(1);
     }
+    // Groups that are restored from the same file must not issue the same indexes, which are fencing tokens.
+    let index = index.max(u64::try_from(ovid_server::cli::unix_time().as_micros())?);
     daemon.send("POST", target("parts", all.len()).with("index", &index.to_string()), Vec::new().into())?;
     bar.finish_and_clear();
     print_note(&summary);

@@ -62,6 +62,7 @@ fn a_gossip_daemon_joins_another_and_reads_its_key() {
     let run =
         |host, words: &[&str]| ovid(&["gossip"]).args(words).env("OVID_GOSSIP", address(host, 8080)).run();
     let (_voter, line) = start(1, &["--voters", "1"]);
+    let line = line.replace("$(cat ", "").replace(')', "");
     let _other = start(2, &line.split_whitespace().skip_while(|word| *word != "--join").collect::<Vec<_>>());
     wait_until("both are alive", || run(2, &["members"]).stdout.matches("alive").count() == 2);
     wait_until("the key is stored", || run(1, &["kv", "put", "city", "Sulmo"]).is_ok());

@@ -64,6 +64,8 @@ class Agent:
     def __init__(self, case: AgentCase, ip: str, base: int, name: str) -> None:
         self.case, self.ip, self.base = case, ip, base
         self.http, self.dns_port = f"{ip}:{base + 1}", base + 2
+        # What requests carry in `X-Consul-Token`.
+        self.token = ""
         self.home = case.folder / f"{ip}-{base}"
         self.folder = self.home / "consul.d"
         self.folder.mkdir(parents=True)
@@ -81,6 +83,7 @@ class Agent:
         )
 
     def write(self, name: str, text: str) -> None:
+        (self.folder / name).parent.mkdir(exist_ok=True)
         (self.folder / name).write_text(text + "\n")
 
     def start_ovid(self, *flags: str) -> None:
@@ -113,12 +116,19 @@ class Agent:
 
         self.case.assertTrue(wait_for(is_ready, LIMIT_SECONDS), self.output())
 
-    def exchange(self, method: str, path: str, body: Any = None) -> tuple[int, bytes, int | None]:
-        """Returns the status, the body and `X-Consul-Index`. A body other than bytes is sent as JSON."""
+    def exchange(
+        self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None
+    ) -> tuple[int, bytes, int | None]:
+        """Returns the status, the body and `X-Consul-Index`. A body other than bytes is sent as JSON.
+
+        The path is under `/v1/` unless it starts with a slash. `headers` replace the agent's token.
+        """
         connection = http.client.HTTPConnection(self.http, timeout=LIMIT_SECONDS)
+        if headers is None:
+            headers = {"X-Consul-Token": self.token} if self.token else {}
         try:
             sent = body if body is None or isinstance(body, bytes) else json.dumps(body)
-            connection.request(method, f"/v1/{path}", sent)
+            connection.request(method, path if path.startswith("/") else f"/v1/{path}", sent, headers)
             response = connection.getresponse()
             index = response.getheader("X-Consul-Index")
             return response.status, response.read(), int(index) if index else None

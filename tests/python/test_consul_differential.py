@@ -170,6 +170,10 @@ class DifferentialTest(AgentCase):
             ("service { name = a }", False),
             ('servcie { name = "a" }', False),
             ('retry_join = "a"', False),
+            ('acl { enabled = true default_polcy = "deny" }', False),
+            ('acl { enabled = true tokens { mastr = "t" } }', False),
+            ('http_config { allow_write_http_from = ["10.0.0.1"] }', False),
+            ("deny_everyone = true", False),
         ]:
             agent.write("case.hcl", text)
             with self.subTest(text):

@@ -20,7 +20,7 @@ impl Daemon {
         }
         command.args(["--dns", &format!("{ip}:8600"), "--data"]).arg(folder.join(&name)).args(words);
         let (process, mut console) = Console::start(&mut command);
-        (Self { process, ip }, console.line())
+        (Self { process, ip }, with_key_file(&console.line()))
     }
 
     fn run(&self, words: &[&str]) -> String {
@@ -39,6 +39,11 @@ impl Daemon {
     fn wait_for(&self, words: &[&str], expected: impl Fn(&str) -> bool) {
         wait_until(&format!("{words:?} has the expected output"), || expected(&self.run(words)));
     }
+}
+
+/// Lets the printed command for the next host run without a shell: `--key $(cat FILE)` becomes `--key FILE`.
+fn with_key_file(line: &str) -> String {
+    line.replace("$(cat ", "").replace(')', "")
 }
 
 #[test]

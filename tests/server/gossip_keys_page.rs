@@ -21,6 +21,8 @@ fn keys_are_browsed_edited_and_deleted() {
     expect(page, "#voter-rows", "host1\nleader");
 
     create_and_edit(page);
+    type_while_saving(page);
+    leave_an_edit(page);
     edit_binary_values(page);
     page.resize(360, 740);
     delete_a_lock(page);
@@ -63,6 +65,53 @@ fn create_and_edit(page: &mut Browser) {
     expect_value(page, "mine/1");
     click(page, "#key-reload");
     expect_value(page, "theirs again");
+}
+
+/// The response to a save is held back while the user goes on typing.
+fn type_while_saving(page: &mut Browser) {
+    page.evaluate(
+        "const real = fetch; window.fetch = async (url, options) => { const response = await real(url, options); \
+         if (options.body?.includes?.('\"cas\"')) await window.held; return response; }",
+    );
+    let hold = "window.held = new Promise((resolve) => (window.release = resolve)); null";
+    page.evaluate("location.hash = '#new-key/draft'");
+    expect_value(page, "");
+    for (saved, typed) in [("one", "one more"), ("two", "two more")] {
+        page.evaluate(hold);
+        type_into(page, "#key-value", saved);
+        page.evaluate("document.querySelector('#editor').requestSubmit()");
+        wait_until("the value is stored", || call(page, "GET", "kv/draft?raw", "null") == saved);
+        page.write(" more");
+        page.evaluate("release()");
+        expect(page, "#key-outcome", "not stored yet");
+        expect_value(page, typed);
+        assert_eq!(page.evaluate("document.activeElement.id"), "key-value");
+    }
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "Saved.");
+    assert_eq!(call(page, "GET", "kv/draft?raw", "null"), "two more");
+    call(page, "PUT", "kv/draft", "'theirs'");
+    expect_value(page, "theirs");
+    assert_eq!(page.text("#key-outcome"), "");
+}
+
+fn leave_an_edit(page: &mut Browser) {
+    let asks_before_leaving = "!dispatchEvent(new Event('beforeunload', { cancelable: true }))";
+    type_into(page, "#key-value", "kept");
+    click(page, "#sections a:first-child");
+    wait_until("the editor is closed", || page.evaluate("document.querySelector('#keys').hidden") == true);
+    assert_eq!(page.evaluate(asks_before_leaving), true);
+    click(page, "#sections a:last-child");
+    click(page, "#key-drafts a[href='#key/draft']");
+    expect_value(page, "kept");
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "Saved.");
+    // This is the key that could not be created.
+    click(page, "#key-drafts a");
+    expect_value(page, "again");
+    click(page, "#key-reload");
+    expect_value(page, "");
+    assert_eq!(page.evaluate(asks_before_leaving), false);
 }
 
 fn edit_binary_values(page: &mut Browser) {
@@ -133,6 +182,45 @@ fn the_page_says_why_keys_are_unavailable() {
         click(page, "#token-form button");
         expect(page, "#refusal", text);
     }
+}
+
+#[test]
+fn with_acls_the_page_shows_what_its_token_may_read() {
+    let Some(mut browser) = browser() else { return };
+    let (folder, page) = (temp_dir(), &mut browser);
+    let files = folder.path().join("consul.d");
+    for (name, text) in [
+        ("acl.hcl", r#"acl { enabled = true default_policy = "deny" tokens { master = "root" } }"#),
+        ("services.hcl", r#"service { name = "web" } service { name = "vault" }"#),
+        ("policies/web.hcl", r#"node_prefix "" { policy = "read" } service "web" { policy = "read" }"#),
+        ("policies/keys.hcl", r#"key_prefix "web/" { policy = "read" }"#),
+        ("tokens/web.hcl", r#"secret_id = "web" policies = ["web", "keys"]"#),
+    ] {
+        std::fs::create_dir_all(files.join(name).parent().expect("a folder")).expect("created");
+        std::fs::write(files.join(name), text).expect("written");
+    }
+    let flags = ["--voters", "1", "--services", files.to_str().expect("text")];
+    let (daemon, _) = Daemon::start(loopback_network(), 1, folder.path(), &flags);
+    let use_token = |page: &mut Browser, token| {
+        type_into(page, "#token", token);
+        click(page, "#token-form button");
+    };
+    page.open_address(&format!("http://{}:8080/", daemon.ip));
+    expect(page, "#refusal", "This needs a token");
+    use_token(page, "web");
+    expect(page, "#service-rows", "web");
+    assert!(!page.text("body").contains("vault"));
+
+    page.evaluate("location.hash = '#key/web/port'");
+    type_into(page, "#key-value", "80");
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "needs a token with key:write");
+    use_token(page, "root");
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "Saved.");
+    assert_eq!(call(page, "GET", "kv/web/port?raw&token=web", "null"), "80");
+    click(page, "#sections a:first-child");
+    expect(page, "#service-rows", "vault");
 }
 
 /// Sends a request as another client would. `body` is JavaScript.

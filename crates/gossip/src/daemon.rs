@@ -14,9 +14,12 @@
 //!   overlays in flags and settings), each with its own port and key.
 //!
 //! **This module** manages the state that survives a restart ([`storage`]). A service registration or a
-//! TTL report is acknowledged only after it is on disk. [`requests`] serves the client ports, and queues
-//! expensive requests in [`reads`]. [`reload`] applies changes to the configuration [`files`].
+//! TTL report is acknowledged only after it is on disk. [`requests`] serves the clients that
+//! [`access`] admits, and queues expensive requests in [`reads`]. [`reload`] applies changes to the
+//! configuration [`files`].
 
+mod access;
+mod acl;
 mod api;
 mod bridge;
 pub mod checks;
@@ -59,11 +62,14 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
-    Agent, Carries, Configure, Conn, Exchange, Framing, HttpAccess, HttpResponse, HttpSettings, Input,
+    Agent, Carries, Configure, Conn, Exchange, Framing, Guard, HttpAccess, HttpResponse, HttpSettings, Input,
     LogKeeper, Mistake, NetworkRequest, NoMessage, Outbox, PortId, Refusal, Row, Setup, Stream,
 };
 use ovid_log::values::{Change, ReplayCheck};
 
+pub(crate) use self::access::Restrictions;
+pub(crate) use self::acl::DENIED;
+use self::acl::{Rights, Tokens};
 use self::bridge::GossiperlBridge;
 pub use self::cluster::keys::Key;
 use self::directory::Directory;
@@ -84,6 +90,7 @@ use self::storage::Storage;
 /// The gossip daemon as an agent. Its type in configuration files is `gossip`.
 pub struct Gossip {
     settings: Settings,
+    tokens: Tokens,
     rng: Rng,
     secret: [u8; 32],
     calendar: Calendar,
@@ -152,12 +159,17 @@ impl Gossip {
         if settings.http_ports().count() > HTTP_PORTS_MAX {
             return Err(Mistake::in_attr("http", format!("expected at most {HTTP_PORTS_MAX} addresses")));
         }
+        for (port, _) in (HTTP.0..).zip(settings.http_ports()) {
+            setup.guard_port(PortId(port), Guard::MarkOwner);
+        }
         let mut rng = setup.rng();
         let dns = settings.dns.map(|_| Dns::new(&settings.domain, rng.fork()));
         let dns = dns.transpose().map_err(|error| Mistake::in_attr("domain", error.to_string()))?;
         let secret = Key::new(setup.secret()).derived(&setup.rng().number().to_be_bytes());
+        let tokens = Tokens::new(settings.restrictions.acl.as_ref(), settings.token.as_ref());
         Ok(Self {
-            quorum: Quorum::new(&settings.name, voters, secret),
+            quorum: Quorum::new(&settings.name, voters, secret, tokens.enforcement),
+            tokens,
             settings,
             rng,
             secret: setup.secret(),
@@ -246,7 +258,8 @@ impl Agent for Gossip {
         let process = self.quorum.set_process_report(vitals.clone().renamed(&self.settings.name));
         let shown = |text: &str| Problem { kind: ProblemKind::Service, text: text.to_owned() };
         for overlay in &mut self.overlays {
-            overlay.process_problems = process.problems.iter().map(|problem| shown(&problem.text)).collect();
+            let texts = process.problems.iter().map(|problem| &problem.text).chain(&self.tokens.lockout);
+            overlay.process_problems = texts.map(|text| shown(text)).collect();
         }
     }
 
@@ -339,9 +352,10 @@ impl Gossip {
 
     /// Runs the follow-up work after an input: flushes outputs, persists changes and wakes blocking queries.
     fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        self.follow_voters(out);
         if let Some(overlay) = self.overlays.first_mut() {
             self.quorum.flush(now, overlay, out);
-            self.quorum.to_indent.drain(..).for_each(|response| self.long_responses.push(now, response));
+            self.quorum.to_finish.drain(..).for_each(|response| self.long_responses.push(now, response));
         }
         self.flush_bridge(now, out);
         self.persist_changes(now, out);
@@ -435,8 +449,12 @@ impl Gossip {
     }
 
     /// Executes an operation. An operation whose effect must survive a restart is persisted first.
-    fn command(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
+    fn command(&mut self, now: Time, pending: Pending, rights: &Rights, out: &mut Outbox<NoMessage>) {
         let overlay = &mut self.overlays[pending.overlay];
+        if let Err(response) = access::authorize_registration(rights, &overlay.directory, &pending.operation)
+        {
+            return out.respond(pending.exchange, response);
+        }
         if let Err(why) = overlay.validate(&pending.operation) {
             return out.respond(pending.exchange, consul::refusal(&why));
         }

@@ -14,6 +14,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::{HTTP, HTTP_CONSUL};
+use crate::daemon::DENIED;
 
 // The options that select the daemon. (A `///` comment here would replace the help text of the commands that
 // flatten this struct.)
@@ -29,8 +30,8 @@ pub(super) struct DaemonArgs {
     /// The cluster, if the daemon belongs to several [default: its first cluster]
     #[arg(long, value_name = "NAME")]
     overlay: Option<String>,
-    /// The daemon's token, required to make changes or read keys from another host, or if the daemon runs
-    /// with --require-token
+    /// An ACL token, or the daemon's own token, which other users and hosts need for changes and keys
+    /// [default: `$CONSUL_HTTP_TOKEN`]
     #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }
@@ -65,8 +66,8 @@ fn encoded(text: &str) -> String {
 impl DaemonArgs {
     fn address(&self) -> &str {
         let is_daemon = |at: &SocketAddr| {
-            let members = request(*at, "GET", "/api/members", Bytes::new(), PROBE_TIMEOUT);
-            members.is_ok_and(|members| serde_json::from_slice::<Vec<IgnoredAny>>(&members).is_ok())
+            let overlays = request(*at, "GET", "/ui/overlays", Bytes::new(), PROBE_TIMEOUT);
+            overlays.is_ok_and(|overlays| serde_json::from_slice::<Vec<IgnoredAny>>(&overlays).is_ok())
         };
         let find = || [HTTP, HTTP_CONSUL].into_iter().find(is_daemon).unwrap_or(HTTP).to_string();
         self.http.as_ref().unwrap_or_else(|| self.found.get_or_init(find))
@@ -123,7 +124,8 @@ impl DaemonArgs {
             None => target,
         };
         let mut request = Request::builder().method(method).uri(target.0).header("host", daemon);
-        if let Some(token) = &self.token {
+        let token = self.token.clone().or_else(|| std::env::var("CONSUL_HTTP_TOKEN").ok());
+        if let Some(token) = &token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         let request = request.body(Full::new(body))?;
@@ -138,6 +140,9 @@ impl DaemonArgs {
                  with --http"
             ),
             HttpError::Refused { status: 404, text } if text.is_empty() => NotFound.into(),
+            HttpError::Refused { status: 403, text } if token.is_none() && text.starts_with(DENIED) => {
+                anyhow!("{}; pass a token with --token or CONSUL_HTTP_TOKEN", text.trim_end())
+            }
             HttpError::Refused { text, .. } => anyhow!(text),
             HttpError::NoAnswer(error) => error,
         })

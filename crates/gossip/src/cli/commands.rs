@@ -183,7 +183,7 @@ pub(super) fn warn_of_problems(daemon: &DaemonArgs) {
 }
 
 pub(super) fn register(args: &RegisterArgs) -> anyhow::Result<()> {
-    let Configured { host, settings, warnings } = read_files(std::slice::from_ref(&args.path), false)?;
+    let Configured { host, settings, warnings, .. } = read_files(std::slice::from_ref(&args.path), false)?;
     print_warnings(&warnings);
     let names = settings.names().chain((!host.tags.is_empty()).then_some("node_meta"));
     print_warnings(names.map(|name| format!("{name} is ignored: only `ovid gossip serve` applies settings")));

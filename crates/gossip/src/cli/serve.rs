@@ -1,5 +1,6 @@
 //! `ovid gossip serve`: runs the gossip daemon on this host.
 
+mod command_line;
 mod loader;
 mod options;
 mod overlays;
@@ -68,7 +69,8 @@ pub struct ServeArgs {
     /// The DNS address (UDP and TCP) [default: 127.0.0.1:8600]
     #[arg(long, value_name = "ADDRESS")]
     dns: Option<SocketAddr>,
-    /// The token that clients on other hosts need to make changes and to read keys
+    /// The token that other users need for administrative commands, and clients on other hosts to make changes
+    /// and to read keys
     #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this
@@ -179,8 +181,10 @@ fn user(text: &str) -> Result<(String, String), String> {
 pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     // Install the handler first, so that SIGHUP during startup neither kills the daemon nor gets lost.
     let hangups = Signals::new([SIGHUP]).context("cannot handle SIGHUP")?;
-    let Configured { host, settings, mut warnings } = args.read_files()?;
-    let options = &Options::of(args, &settings, &mut warnings)?;
+    command_line::hide_secrets();
+    let mut configured = args.read_files()?;
+    let options = &Options::of(args, &mut configured)?;
+    let Configured { host, settings, restrictions, mut warnings } = configured;
     if options.voters.is_none() && options.data.join("gossip/voter.store").exists() {
         let warning = "this daemon has run with --voters before, and does not vote without it: add the flag, \
                        unless the daemon has been removed from the voters";
@@ -212,6 +216,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     let mut json = configuration((args, options), &host, (&keys, advertised), on);
     let loader =
         loader::start(args.clone(), settings, hangups).context("cannot set up configuration reloading")?;
+    json["gossip"]["attrs"]["restrictions"] = json!(restrictions);
     json["gossip"]["attrs"]["loader"] = json!(loader);
     let mut registry = registry.clone();
     if let Some(voters) = options.voters {
@@ -238,7 +243,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
 pub(super) fn validate(paths: &[PathBuf]) -> anyhow::Result<Configured> {
     let args = ServeArgs { config_dir: paths.to_vec(), ..ServeArgs::default() };
     let mut configured = args.read_files()?;
-    let first = &Options::of(&args, &configured.settings, &mut configured.warnings)?.overlays[0];
+    let first = &Options::of(&args, &mut configured)?.overlays[0];
     if first.key.is_none() && !first.join.is_empty() {
         let warning = "encrypt is missing: gossip is always encrypted, so set it or pass --key to join";
         configured.warnings.push(warning.to_owned());
@@ -366,9 +371,8 @@ fn print_next_steps(options: &Options, keys: &[FoundKey], advertised: &[SocketAd
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
     let options = overlays.iter().zip(keys).enumerate().map(|(index, (overlay, key))| {
-        // Print a key that is not new only if standard output is a terminal. Otherwise it may end up in a
-        // service manager's logs.
-        let is_shown = (key.is_new || is_terminal) && is_shell_safe(&key.text);
+        // Unless standard output is a terminal, it may be a service manager's log.
+        let is_shown = is_terminal && is_shell_safe(&key.text);
         let text = if is_shown { key.text.clone() } else { format!("$(cat {})", key.file.display()) };
         overlay.join_line(advertised[index], &text, index == 0)
     });

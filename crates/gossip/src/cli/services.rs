@@ -8,6 +8,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use ovid_agent::text::{self, print_note};
 use ovid_grid::grid::read_as;
+use ovid_server::config::Finding;
 
 use super::commands::{print, print_json};
 use crate::daemon::files::{Configured, ServiceFiles};
@@ -26,7 +27,7 @@ const FILES_MAX: usize = 8192;
 const HCL_BYTES_MAX: u64 = 8 << 20;
 
 pub(super) fn validate(args: &ValidateArgs) -> anyhow::Result<()> {
-    let Configured { host, settings, warnings } = super::serve::validate(&args.paths)?;
+    let Configured { host, settings, warnings, .. } = super::serve::validate(&args.paths)?;
     print_warnings(&warnings);
     if args.json {
         return print_json(&host);
@@ -48,12 +49,17 @@ pub(super) fn read_files(paths: &[PathBuf], numbers_as_consul: bool) -> anyhow::
             readable.iter().filter_map(|file| add(&mut files, file).err()).map(|why| format!("{why:#}")),
         );
     }
+    if files.has_acls() {
+        errors.extend(add_acl_files(&mut files, &mut skipped)?);
+    }
     if !errors.is_empty() {
         bail!("{}", errors.join("\n"));
     }
     let mut configured = files.finish().map_err(anyhow::Error::msg)?;
     let skipped = skipped.iter().map(|file| {
-        format!("{} is skipped: only .hcl, .json and .toml files are read, and no subfolders", file.display())
+        let read =
+            "only .hcl, .json and .toml files are read, and with ACLs the subfolders policies and tokens";
+        format!("{} is skipped: {read}", file.display())
     });
     configured.warnings.extend(skipped);
     Ok(configured)
@@ -70,8 +76,34 @@ fn add(files: &mut ServiceFiles, file: &Path) -> anyhow::Result<()> {
     if !has_extension(file, "hcl") {
         return Ok(read_as(file, |text, format| files.add_document(&name, text, format))?);
     }
+    add_text(file, |text| files.add_hcl(&name, text))
+}
+
+/// Reads the subfolders `policies` and `tokens`, which it takes from `skipped`. Consul does not read
+/// subfolders, so the same configuration folder stays valid for it. Returns the errors in the files.
+fn add_acl_files(files: &mut ServiceFiles, skipped: &mut Vec<PathBuf>) -> anyhow::Result<Vec<String>> {
+    let mut errors = Vec::new();
+    for kind in ["policies", "tokens"] {
+        for folder in skipped.extract_if(.., |path| path.ends_with(kind) && path.is_dir()).collect::<Vec<_>>()
+        {
+            for file in
+                files_in(&folder, skipped).with_context(|| format!("cannot read {}", folder.display()))?
+            {
+                let name = file.file_stem().unwrap_or_default().to_string_lossy();
+                let add = |text: &str| {
+                    if kind == "tokens" { files.add_token(text) } else { files.add_policy(&name, text) }
+                };
+                errors.extend(add_text(&file, add).err().map(|why| format!("{why:#}")));
+            }
+        }
+    }
+    Ok(errors)
+}
+
+fn add_text(file: &Path, add: impl FnOnce(&str) -> Result<(), Vec<Finding>>) -> anyhow::Result<()> {
+    let name = file.display();
     let text = read_text(file).with_context(|| format!("cannot read the configuration {name}"))?;
-    files.add_hcl(&name, &text).map_err(|findings| {
+    add(&text).map_err(|findings| {
         let lines: Vec<String> = findings.iter().map(|finding| format!("{name}:{finding}")).collect();
         anyhow!("the configuration {name} is invalid\n{}", lines.join("\n"))
     })

@@ -8,6 +8,8 @@ use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
 use serde_json::json;
 
+use super::acl::Rights;
+use super::consul::path_end;
 use super::events::Scope;
 use super::model::{Command, Event, Probe};
 use super::overlay::key_of;
@@ -21,7 +23,7 @@ impl Gossip {
         now: Time,
         index: usize,
         exchange: Exchange,
-        (path, request): (&[&str], &HttpRequest),
+        (path, request, rights): (&[&str], &HttpRequest, &Rights),
         out: &mut Outbox<NoMessage>,
     ) {
         let operation = match (&*request.method, path) {
@@ -33,14 +35,24 @@ impl Gossip {
         };
         match operation {
             Some(Ok((operation, response))) => {
-                return self.command(now, Pending { exchange, overlay: index, operation, response }, out);
+                return self.command(
+                    now,
+                    Pending { exchange, overlay: index, operation, response },
+                    rights,
+                    out,
+                );
             }
             Some(Err(response)) => return out.respond(exchange, response),
             None => {}
         }
         let overlay = &mut self.overlays[index];
         let response = match (&*request.method, path) {
-            ("GET", ["problems"]) => HttpResponse::json(&overlay.directory.problems()),
+            ("GET", ["problems"]) => {
+                let problems = overlay.directory.problems().iter();
+                HttpResponse::json(
+                    &problems.map(|it| it.seen_with(rights, &self.settings.name)).collect::<Vec<_>>(),
+                )
+            }
             ("GET", ["keys"]) => HttpResponse::json(&overlay.key_status()),
             ("POST", ["keys", "rotate"]) => {
                 let new = key_of(self.secret, self.rng.number(), now);
@@ -112,7 +124,7 @@ pub(super) fn command_of(path: &[&str], request: &HttpRequest) -> Option<Command
         ["event", name] => {
             let payload: Bytes = request.body.clone();
             let handle_each = request.param("coalesce").is_some_and(|value| value == "false");
-            let event = Event { name: name.replace("%2F", "/"), payload, handle_each, ..Event::default() };
+            let event = Event { name: path_end(&[name]), payload, handle_each, ..Event::default() };
             Command::Publish { event }
         }
         ["join", contact] => Command::Join { contact: (*contact).to_owned() },

@@ -317,6 +317,10 @@ impl GossiperlBridge {
         self.views.values_mut().any(|view| view.closed(exchange))
     }
 
+    pub(super) fn end_streams(&mut self, out: &mut Outbox<NoMessage>) {
+        self.views.values_mut().for_each(|view| view.end(out));
+    }
+
     /// Executes a client's command on an overlay. The error is a message for the client.
     pub(super) fn command(&mut self, now: Time, overlay: &str, command: Command) -> Result<(), String> {
         match command {

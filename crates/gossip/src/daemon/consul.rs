@@ -83,6 +83,7 @@ pub(super) struct Local<'a> {
     /// The address and the domain of the DNS port.
     pub(super) dns: Option<(SocketAddr, &'a str)>,
     pub(super) cluster: Option<&'a Cluster>,
+    pub(super) has_acls: bool,
 }
 
 /// How the daemon should complete a request.
@@ -226,10 +227,10 @@ pub(super) fn read(directory: &Directory, local: Local<'_>, request: &HttpReques
         return refused(501, why);
     }
     let answer = match path {
-        ["status", "leader"] => Some(Ok(HttpResponse::json(&leader(directory)))),
-        ["status", "peers"] => Some(Ok(HttpResponse::json(&peers(directory)))),
+        ["status", "leader"] => Some(Ok(HttpResponse::json(&leader(&directory.unfiltered())))),
+        ["status", "peers"] => Some(Ok(HttpResponse::json(&peers(&directory.unfiltered())))),
         _ if is_write(path) => Some(Err(refused(405, "this endpoint needs PUT").with_header("allow", "PUT"))),
-        ["agent", "self"] => Some(Ok(HttpResponse::json(&description::of(directory, local)))),
+        ["agent", "self"] => Some(Ok(HttpResponse::json(&description::of(&directory.unfiltered(), local)))),
         ["agent", path @ ..] => agent::answer(directory, request, path),
         ["coordinate", path @ ..] => coordinates::answer(directory, local, path),
         ["event", "list"] => Some(events::list(directory, request)),
@@ -310,7 +311,7 @@ fn unsupported(path: &[&str]) -> Option<&'static str> {
              gossip voters list`"
         }
         ["acl", ..] | ["agent", "token", ..] => {
-            "ACLs are not supported; the daemon's --token protects the whole port"
+            "ACLs come from files: edit tokens/ and policies/ in the configuration folder, and reload"
         }
         [
             "connect" | "config" | "discovery-chain" | "exported-services" | "imported-services" | "peering",

@@ -11,6 +11,9 @@
 //! **Members that have left** stay in the member list, but are not in the catalog: clients see neither them
 //! as nodes, nor their services and checks. A failed member stays in the catalog, as critical.
 //!
+//! **ACLs.** [`Directory::seen_with`] returns a copy in which all lookups skip what a client may not read. So
+//! the interfaces need no filters of their own.
+//!
 //! **Limits.** The last [`EVENTS_MAX`] events are kept. Members and their data need no limit here, because
 //! the membership layer has already limited them.
 
@@ -24,6 +27,7 @@ pub(super) mod sample;
 mod tests;
 mod views;
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -34,21 +38,23 @@ use serde::Serialize;
 
 use self::names::Names;
 pub use self::views::{Host, Instance, Name, ip, liveness, metadata};
+use super::acl::Rights;
 use super::model::{Check, Event, Member, MemberState, Problem, Service};
 use super::spec::ServiceSpec;
 
 /// This member's view of one cluster's members, services, checks and events.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Directory {
     own: String,
     overlay: String,
     index: u64,
     changed: Changed,
     /// An entry is copied if it changes while an [excerpt](Self::excerpt) shares it.
-    entries: SortedMap<String, Arc<Entry>>,
-    names: Names,
-    events: VecDeque<KnownEvent>,
+    entries: Arc<SortedMap<String, Arc<Entry>>>,
+    names: Arc<Names>,
+    events: Arc<VecDeque<KnownEvent>>,
     problems: Vec<Problem>,
+    rights: Rights,
 }
 
 /// A part of the directory that a blocking query can watch.
@@ -73,7 +79,7 @@ pub const LIVENESS: &str = "serfHealth";
 pub const EVENTS_MAX: usize = 256;
 
 /// The index of the last change to each cluster-wide topic.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Changed {
     members: u64,
     services: u64,
@@ -113,7 +119,7 @@ struct Indexed<T> {
     indexes: Indexes,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct KnownEvent {
     event: Event,
     /// Whether the event's filters match the local member, and the event was published during this run.
@@ -137,21 +143,40 @@ impl Directory {
             overlay: overlay.to_owned(),
             index,
             changed: Changed { members: index, services: index, checks: index, events: index },
-            entries: SortedMap::new(),
-            names: Names::new(index),
-            events: VecDeque::new(),
+            entries: Arc::default(),
+            names: Arc::new(Names::new(index)),
+            events: Arc::default(),
             problems: Vec::new(),
+            rights: Rights::default(),
         }
     }
 
     /// A cheap copy of the nodes with their services and checks. It has no index of service names.
     pub(super) fn excerpt(&self) -> Self {
-        Self { entries: self.entries.clone(), ..Self::starting_at(self.index, &self.own, &self.overlay) }
+        let (entries, rights) = (Arc::clone(&self.entries), self.rights.clone());
+        Self { entries, rights, ..Self::starting_at(self.index, &self.own, &self.overlay) }
+    }
+
+    /// The directory as a client with these rights sees it. The copy shares all tables.
+    pub(super) fn seen_with(&self, rights: &Rights) -> Cow<'_, Self> {
+        if rights.are_unlimited() && self.rights.are_unlimited() {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self { rights: rights.clone(), ..self.clone() })
+    }
+
+    /// The whole directory, for an endpoint that applies [`Self::rights`] in a way of its own.
+    pub(super) fn unfiltered(&self) -> Cow<'_, Self> {
+        self.seen_with(&Rights::default())
+    }
+
+    pub(super) fn rights(&self) -> &Rights {
+        &self.rights
     }
 
     /// Adds or replaces a member.
     pub fn set_member(&mut self, member: Member) {
-        let entry = Arc::make_mut(self.entries.entry(member.name.clone()).or_default());
+        let entry = Arc::make_mut(Arc::make_mut(&mut self.entries).entry(member.name.clone()).or_default());
         let name = member.name.clone();
         let was_listed = entry.listed().is_some();
         let former = entry.member.replace(member);
@@ -179,9 +204,9 @@ impl Directory {
         }
         for service in entry.services.values() {
             match (was_listed, is_listed) {
-                (true, true) => self.names.touch(&service.name, self.index),
-                (false, true) => self.names.add(&name, service, self.index),
-                (true, false) => self.names.remove(&name, service, self.index),
+                (true, true) => Arc::make_mut(&mut self.names).touch(&service.name, self.index),
+                (false, true) => Arc::make_mut(&mut self.names).add(&name, service, self.index),
+                (true, false) => Arc::make_mut(&mut self.names).remove(&name, service, self.index),
                 (false, false) => {}
             }
         }
@@ -189,7 +214,7 @@ impl Directory {
 
     /// Removes a member with its services and checks.
     pub fn forget(&mut self, member: &str) {
-        let Some(entry) = self.entries.remove(member) else {
+        let Some(entry) = Arc::make_mut(&mut self.entries).remove(member) else {
             return;
         };
         if entry.member.is_none() {
@@ -200,7 +225,7 @@ impl Directory {
         self.changed.checks = self.index;
         for service in entry.services.values().filter(|_| entry.listed().is_some()) {
             self.changed.services = self.index;
-            self.names.remove(member, service, self.index);
+            Arc::make_mut(&mut self.names).remove(member, service, self.index);
         }
     }
 
@@ -229,10 +254,10 @@ impl Directory {
         self.changed.services = self.index;
         // Add before removing, so that the service name does not disappear in between.
         if let Some(service) = &service {
-            self.names.add(member, service, self.index);
+            Arc::make_mut(&mut self.names).add(member, service, self.index);
         }
         if let Some(former) = former {
-            self.names.replace(member, &former, service.as_deref(), self.index);
+            Arc::make_mut(&mut self.names).replace(member, &former, service.as_deref(), self.index);
         }
     }
 
@@ -259,7 +284,7 @@ impl Directory {
             let of_one = entry.services.get(service).filter(|_| !service.is_empty());
             let of_all = entry.services.values().filter(|_| service.is_empty());
             for service in of_one.into_iter().chain(of_all) {
-                self.names.touch(&service.name, self.index);
+                Arc::make_mut(&mut self.names).touch(&service.name, self.index);
             }
         }
     }
@@ -302,10 +327,11 @@ impl Directory {
         if matches_own {
             self.changed.events = self.index;
         }
-        if self.events.len() == EVENTS_MAX {
-            self.events.pop_front();
+        let events = Arc::make_mut(&mut self.events);
+        if events.len() == EVENTS_MAX {
+            events.pop_front();
         }
-        self.events.push_back(KnownEvent { event, matches_own });
+        events.push_back(KnownEvent { event, matches_own });
         matches_own
     }
 
@@ -332,7 +358,7 @@ impl Directory {
     fn drop_if_empty(&mut self, member: &str) {
         let is_empty = |entry: &Entry| entry.services.is_empty() && entry.checks.is_empty();
         if self.entries.get(member).is_some_and(|entry| entry.member.is_none() && is_empty(entry)) {
-            self.entries.remove(member);
+            Arc::make_mut(&mut self.entries).remove(member);
         }
     }
 
@@ -405,10 +431,11 @@ fn replace<T>(map: &mut SortedMap<String, Indexed<T>>, id: &str, value: Option<T
 
 /// Returns a member's entry. If `adds` is true, a missing entry is created.
 fn entry_for<'a>(
-    entries: &'a mut SortedMap<String, Arc<Entry>>,
+    entries: &'a mut Arc<SortedMap<String, Arc<Entry>>>,
     member: &str,
     adds: bool,
 ) -> Option<&'a mut Entry> {
+    let entries = Arc::make_mut(entries);
     let entry =
         if adds { Some(entries.entry(member.to_owned()).or_default()) } else { entries.get_mut(member) };
     entry.map(Arc::make_mut)

@@ -268,6 +268,12 @@ impl Dns {
     }
 }
 
+/// The response to a query that cannot be answered, because the token for DNS is not accepted.
+pub(super) fn failure(question: &[u8]) -> Option<Vec<u8>> {
+    let message = Message::from_octets(question).ok().filter(|message| !message.header().qr())?;
+    Some(MessageBuilder::new_vec().start_error(&message, Rcode::SERVFAIL).finish())
+}
+
 /// The label of the domain's name server. It resolves to whichever member answers the query.
 const NAMESERVER: &str = "ns";
 

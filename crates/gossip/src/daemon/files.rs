@@ -2,24 +2,28 @@
 //! the [`agent`]. The syntax is [`hcl`], JSON or TOML, and field names are case-insensitive.
 //!
 //! **Invariant.** Nothing is dropped silently. A setting that has no effect here causes a warning that names
-//! it. An unknown field of a service or check is an error, because a typo would otherwise go unnoticed. An
-//! unsupported check type is also an error, because the service would count as healthy without its check.
+//! it, or an error if it [restricts access](unsupported). Anything unknown is an error, because a typo would
+//! otherwise go unnoticed. An unsupported check type is also an error, because the service would count as
+//! healthy without its check.
 
 pub(crate) mod agent;
 mod hcl;
+mod restrictions;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_server::config::{Document, Finding, Format};
 use serde_json::{Map, Value};
 
 use self::agent::{AgentSettings, NotApplied};
-use super::checks;
+use self::restrictions::RestrictionFiles;
 use super::consul::definition::{self, each};
-use super::consul::fields::{FieldError, normalise};
-use super::model::Command;
+use super::consul::fields::{FieldError, blocks, normalise};
+use super::model::{Command, Probe};
 use super::spec::{CheckSpec, HostSpec, Operation, ServiceSpec};
+use super::{Restrictions, checks};
 
 /// The definitions collected from all service files.
 #[derive(Debug, Default)]
@@ -28,6 +32,7 @@ pub struct ServiceFiles {
     services: SortedMap<String, (String, (ServiceSpec, Vec<CheckSpec>))>,
     checks: SortedMap<String, (String, CheckSpec)>,
     settings: AgentSettings,
+    restrictions: RestrictionFiles,
     warnings: Vec<String>,
     /// Whether a service's `checks` are numbered before its `check`, as in Consul's files.
     numbers_as_consul: bool,
@@ -38,6 +43,7 @@ pub struct ServiceFiles {
 pub(crate) struct Configured {
     pub(crate) host: HostSpec,
     pub(crate) settings: AgentSettings,
+    pub(crate) restrictions: Restrictions,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -102,9 +108,24 @@ impl ServiceFiles {
         reader.read(&document.value)
     }
 
-    /// Fails if a check refers to a service that no file defines.
+    pub(crate) fn has_acls(&self) -> bool {
+        self.restrictions.has_acls()
+    }
+
+    /// Adds a policy in Consul's rule language.
+    pub(crate) fn add_policy(&mut self, name: &str, text: &str) -> Result<(), Vec<Finding>> {
+        read_exactly(text, |policy| self.restrictions.add_policy(name, policy))
+    }
+
+    /// Adds a token, after its policies.
+    pub(crate) fn add_token(&mut self, text: &str) -> Result<(), Vec<Finding>> {
+        read_exactly(text, |token| self.restrictions.add_token(token))
+    }
+
+    /// Fails if a check refers to a service that no file defines, or if settings contradict the files.
     pub(crate) fn finish(self) -> Result<Configured, String> {
-        let Self { services, checks, settings, mut warnings, .. } = self;
+        let Self { services, checks, settings, restrictions, mut warnings, .. } = self;
+        let restrictions = restrictions.finish(&mut warnings)?;
         let is_orphan =
             |check: &CheckSpec| !check.service.is_empty() && !services.contains_key(&check.service);
         if let Some((file, check)) = checks.values().find(|(_, check)| is_orphan(check)) {
@@ -120,7 +141,14 @@ impl ServiceFiles {
         for check in host.all_checks().filter(|check| !ids.insert(&check.definition.id)) {
             warnings.push(format!("two checks have the id {:?}, so only one of them runs", check.id));
         }
-        Ok(Configured { host, settings, warnings })
+        let script = host.all_checks().find(|check| matches!(check.probe, Probe::Script { .. }));
+        if let Some(CheckSpec { definition, .. }) = script.filter(|_| settings.forbids_local_scripts()) {
+            return Err(format!(
+                "the check {:?} runs a command, which the settings forbid: set enable_local_script_checks",
+                definition.id
+            ));
+        }
+        Ok(Configured { host, settings, restrictions, warnings })
     }
 }
 
@@ -158,6 +186,10 @@ impl<'r> Reader<'r> {
                         "a service file may contain only `service`, `services`, `check` and `checks`",
                     );
                 }
+                // Merging the blocks of a group would drop all but the last of its inner blocks.
+                _ if agent::GROUPS.contains(&&*name.to_ascii_lowercase()) => {
+                    self.add_setting(name, &fields[name]);
+                }
                 _ => self.add_setting(name, value),
             }
         }
@@ -167,19 +199,28 @@ impl<'r> Reader<'r> {
 
     fn add_setting(&mut self, path: &str, value: &Value) {
         let name = path.to_ascii_lowercase();
-        match value {
-            Value::Null => {}
-            Value::Object(fields) if agent::GROUPS.contains(&&*name) => {
-                for (field, value) in fields {
-                    self.add_setting(&format!("{path}.{field}"), value);
+        if value.is_null() {
+            return;
+        }
+        if agent::GROUPS.contains(&&*name) {
+            return match blocks(path, value) {
+                Ok(fields) => {
+                    for (field, value) in fields {
+                        self.add_setting(&format!("{path}.{field}"), value);
+                    }
                 }
-            }
-            _ if agent::GROUPS.contains(&&*name) => self.error(path, "expected an object"),
-            _ => match self.files.settings.set(&name, value) {
-                Ok(()) => {}
-                Err(NotApplied::Invalid(why)) => self.error(path, why),
-                Err(NotApplied::Ignored(why)) => self.warn(path, why),
-            },
+                Err(FieldError { field, why }) => self.error(&field, why),
+            };
+        }
+        let ServiceFiles { settings, restrictions, .. } = &mut *self.files;
+        let result = match restrictions.set(&name, value) {
+            Ok(false) => settings.set(&name, &merged(value)),
+            result => result.map(|_| settings.note_reloadable(&name)),
+        };
+        match result {
+            Ok(()) => {}
+            Err(NotApplied::Invalid(why)) => self.error(path, why),
+            Err(NotApplied::Ignored(why)) => self.warn(path, why),
         }
     }
 
@@ -265,17 +306,35 @@ impl<'r> Reader<'r> {
     }
 }
 
-/// Merges each list of objects into one object, except lists of services and checks. HCL's blocks are such
-/// lists, and Consul accepts them in JSON too. Also turns `80.0` into `80`.
-fn merge_blocks(fields: &Map<String, Value>) -> Map<String, Value> {
-    let merged = |value: &Value| match value {
+/// Passes the value of a file in HCL or JSON to `read`. An attribute that is set twice is an error.
+fn read_exactly(text: &str, read: impl FnOnce(&Value) -> Result<(), FieldError>) -> Result<(), Vec<Finding>> {
+    if text.trim_start().starts_with('{') {
+        let document = Document::parse(text, Format::Json)?;
+        return read(document.value()).map_err(|error| vec![document.finding(&error.field, error.why)]);
+    }
+    let document = hcl::Document::parse(text).map_err(|finding| vec![finding])?;
+    let result = match document.replaced.first() {
+        Some(field) => Err(FieldError::new(field, "it is set twice")),
+        None => read(&document.value),
+    };
+    result.map_err(|error| vec![document.finding(&error.field, error.why)])
+}
+
+/// Merges the blocks inside an object, and turns `80.0` into `80`.
+fn merged(value: &Value) -> Value {
+    match value {
         Value::Object(fields) => Value::Object(merge_blocks(fields)),
         Value::Number(number) if number.is_f64() => {
             let whole = number.as_f64().and_then(|number| number.to_string().parse::<i64>().ok());
             whole.map_or_else(|| value.clone(), Value::from)
         }
         _ => value.clone(),
-    };
+    }
+}
+
+/// Merges each list of objects into one object, except lists of services and checks. HCL's blocks are such
+/// lists, and Consul accepts them in JSON too.
+fn merge_blocks(fields: &Map<String, Value>) -> Map<String, Value> {
     let field = |(name, value): (&String, &Value)| {
         let is_list = matches!(&*normalise(name), "service" | "services" | "check" | "checks");
         let value = match value.as_array() {
@@ -308,7 +367,7 @@ fn move_check_behind_checks(service: &mut Value) {
 /// The fields of services and checks that have no effect here, in normalised form, with the reason.
 const IGNORED_FIELDS: [(&[&str], &str); 4] = [
     (&["kind", "connect", "proxy"], "there is no service mesh"),
-    (&["token"], "ACLs are not supported"),
+    (&["token"], "definitions in files need no token"),
     (&["namespace", "partition", "locality"], "ovid has no equivalent"),
     (&["outputmaxsize", "shell", "h2pingusetls"], "checks do not support it"),
 ];

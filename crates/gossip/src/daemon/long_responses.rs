@@ -1,4 +1,4 @@
-//! The HTTP responses that take several turns of the event loop to list or to indent. They take turns.
+//! The HTTP responses that take several turns of the event loop to list, filter or indent. They take turns.
 
 use std::collections::VecDeque;
 
@@ -7,6 +7,7 @@ use ovid_agent::{Exchange, HttpResponse, NoMessage, Outbox};
 
 use super::consul::indenter::Indenter;
 use super::consul::listing::Listing;
+use super::quorum::Sieve;
 
 #[derive(Default)]
 pub(super) struct LongResponses {
@@ -18,8 +19,13 @@ pub(super) struct LongResponse {
     pub(super) exchanges: Vec<Exchange>,
     pub(super) response: HttpResponse,
     /// Produces the body, which then passes through the indenter.
-    pub(super) listing: Option<Listing>,
+    pub(super) body: Option<Body>,
     pub(super) indenter: Option<Indenter>,
+}
+
+pub(super) enum Body {
+    Listing(Box<Listing>),
+    Sieve(Sieve),
 }
 
 impl LongResponses {
@@ -30,7 +36,7 @@ impl LongResponses {
 
     /// Whether further listings have to wait. Each holds its body so far in memory.
     pub(super) fn is_full(&self) -> bool {
-        self.queue.iter().filter(|it| it.listing.is_some()).count() >= LISTINGS_MAX
+        self.queue.iter().filter(|it| matches!(it.body, Some(Body::Listing(_)))).count() >= LISTINGS_MAX
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -39,11 +45,18 @@ impl LongResponses {
 
     pub(super) fn advance(&mut self, out: &mut Outbox<NoMessage>) {
         let Some(mut long) = self.queue.pop_front() else { return };
-        if let Some(listing) = &mut long.listing {
-            match listing.advance() {
-                Ok(None) => {}
-                Ok(Some(body)) => (long.response.body, long.listing) = (body, None),
-                Err(refusal) => (long.response, long.listing, long.indenter) = (refusal, None, None),
+        if let Some(body) = &mut long.body {
+            let is_done = match body {
+                Body::Listing(listing) => {
+                    listing.advance().map(|body| body.map(|body| long.response.body = body).is_some())
+                }
+                Body::Sieve(sieve) => sieve.advance(&mut long.response),
+            };
+            match is_done {
+                Ok(false) => {}
+                Ok(true) if long.response.body.is_empty() => (long.body, long.indenter) = (None, None),
+                Ok(true) => long.body = None,
+                Err(refusal) => (long.response, long.body, long.indenter) = (refusal, None, None),
             }
         } else if let Some(mut indenter) = long.indenter.take() {
             let body = &mut long.response.body;
@@ -54,7 +67,7 @@ impl LongResponses {
                 long.indenter = Some(indenter);
             }
         }
-        if long.listing.is_some() || long.indenter.is_some() {
+        if long.body.is_some() || long.indenter.is_some() {
             return self.queue.push_back(long);
         }
         for exchange in long.exchanges {

@@ -252,11 +252,11 @@ impl Overlay {
 
     /// Announces that this member runs with `--voters`. Once the cluster has a Raft log, that fact is
     /// persisted, even on a standby, so that this member never helps to bootstrap a second log.
-    pub(super) fn advertise(&mut self, now: Time, voters: usize, has_log: bool) {
-        if has_log && !std::mem::replace(&mut self.has_had_log, true) {
+    pub(super) fn advertise(&mut self, now: Time, advert: Advert) {
+        if advert.has_log && !std::mem::replace(&mut self.has_had_log, true) {
             self.to_persist.push((self.settings.voters_key(), Some(Bytes::from_static(b"true"))));
         }
-        let advert = Advert { voters, has_log: self.has_had_log };
+        let advert = Advert { has_log: self.has_had_log, ..advert };
         if self.adverts.insert(self.directory.own().to_owned(), advert) != Some(advert) {
             report(self.publish_item(now, VOTER, serde_json::to_vec(&advert).ok()));
         }

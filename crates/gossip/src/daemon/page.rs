@@ -22,24 +22,26 @@
 //! **Invariants.**
 //! - A browser that has applied all changes has the same state as a browser that has just loaded it.
 //! - Changes are numbered, so a browser can tell when it has missed one.
+//! - With ACLs, a browser gets only the members, services, checks and events that its token may read.
 
 mod log;
 mod members;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpRequest, HttpResponse, NetworkRequest, web};
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, NetworkRequest, NoMessage, Outbox, web};
 use serde::Serialize;
 
 use self::log::{Activity, Entry, Log};
 use self::members::{Change, MemberRecord, MemberView, NoChange};
+use super::acl::{Resource, Rights};
 use super::directory::Directory;
 use super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
 
@@ -61,7 +63,7 @@ pub struct Page {
     incomplete: bool,
     problems: Vec<ShownProblem>,
     distances_at: Time,
-    streams: BTreeSet<Exchange>,
+    streams: BTreeMap<Exchange, Rights>,
     /// The changes not yet sent to the open streams.
     unsent: Unsent,
     sent_at: Time,
@@ -94,7 +96,9 @@ struct State<'a> {
     number: u64,
     now_ms: u64,
     incomplete: bool,
-    problems: &'a [ShownProblem],
+    /// Whether ACLs apply to this client.
+    is_filtered: bool,
+    problems: Vec<ShownProblem>,
     members: Vec<MemberView<'a>>,
     log: Vec<&'a Entry>,
 }
@@ -106,7 +110,7 @@ struct Changes<'a> {
     now_ms: u64,
     members: Vec<MemberView<'a>>,
     gone: Vec<&'a String>,
-    problems: &'a [ShownProblem],
+    problems: Vec<ShownProblem>,
     log: Vec<&'a Entry>,
 }
 
@@ -140,7 +144,7 @@ impl Page {
             incomplete: false,
             problems: Vec::new(),
             distances_at: Time::ZERO,
-            streams: BTreeSet::new(),
+            streams: BTreeMap::new(),
             unsent: Unsent::default(),
             sent_at: Time::ZERO,
             send_delay: CHANGES_PERIOD,
@@ -262,6 +266,16 @@ impl Page {
 impl Page {
     /// Handles a request. Returns `None` if it is not for the page.
     pub fn request(&mut self, now: Time, to: Exchange, request: &HttpRequest) -> Option<HttpResponse> {
+        self.request_with(now, to, request, &Rights::default())
+    }
+
+    pub(super) fn request_with(
+        &mut self,
+        now: Time,
+        to: Exchange,
+        request: &HttpRequest,
+        rights: &Rights,
+    ) -> Option<HttpResponse> {
         let is_known = ["/", "/style.css", "/script.js", "/ui/state", "/ui/member", "/ui/events"]
             .contains(&&*request.path);
         if is_known && request.method != "GET" {
@@ -272,21 +286,27 @@ impl Page {
             "/" => Some(web::page(include_str!("page/gossip.html"))),
             "/style.css" => Some(web::style(include_str!("page/gossip.css"))),
             "/script.js" => Some(web::script(PAGE_SCRIPTS)),
-            "/ui/state" => Some(self.state(now)),
-            "/ui/member" => Some(self.history(request)),
-            "/ui/events" => Some(self.listen(now, to)),
+            "/ui/state" => Some(self.state(now, rights)),
+            "/ui/member" => Some(self.history(request, rights)),
+            "/ui/events" => Some(self.listen(now, to, rights)),
             _ => None,
         }
     }
 
     /// Handles a browser disconnect. Returns `false` if the request was not one of this page's streams.
     pub fn closed(&mut self, exchange: Exchange) -> bool {
-        self.streams.remove(&exchange)
+        self.streams.remove(&exchange).is_some()
     }
 
     /// Removes and returns all open streams.
     pub fn take_streams(&mut self) -> BTreeSet<Exchange> {
-        std::mem::take(&mut self.streams)
+        std::mem::take(&mut self.streams).into_keys().collect()
+    }
+
+    pub(super) fn end_streams(&mut self, out: &mut Outbox<NoMessage>) {
+        for to in self.take_streams() {
+            out.outside(NetworkRequest::HttpBody { to, bytes: Bytes::new(), last: true });
+        }
     }
 
     /// When to call [`Page::timeout`] next. `None` while no stream is open.
@@ -302,35 +322,50 @@ impl Page {
             return Vec::new();
         }
         self.update_distances(now);
-        let event = if self.number > self.unsent.after {
-            self.changes(now)
-        } else {
-            event_of("beat", &serde_json::json!({ "now_ms": ms(now) }))
-        };
+        let unsent = std::mem::replace(&mut self.unsent, Unsent { after: self.number, ..Unsent::default() });
+        // Browsers with the same token share an event.
+        let (mut events, mut parts) = (Vec::<(&Rights, Bytes)>::new(), Vec::new());
+        for (to, rights) in &self.streams {
+            let known = events.iter().position(|(known, _)| known.is_same(rights)).unwrap_or(events.len());
+            if known == events.len() {
+                events.push((rights, self.next_event(now, &unsent, rights)));
+            }
+            parts.push(NetworkRequest::HttpBody { to: *to, bytes: events[known].1.clone(), last: false });
+        }
+        let bytes: usize = events.iter().map(|(_, event)| event.len()).sum();
         self.sent_at = now;
-        self.send_delay = Duration::from_micros(event.len() as u64).clamp(CHANGES_PERIOD, SEND_DELAY_MAX);
-        let part = |to: &Exchange| NetworkRequest::HttpBody { to: *to, bytes: event.clone(), last: false };
-        self.streams.iter().map(part).collect()
+        self.send_delay = Duration::from_micros(bytes as u64).clamp(CHANGES_PERIOD, SEND_DELAY_MAX);
+        parts
     }
 
-    /// Builds the `changes` event with everything since the previous event.
-    fn changes(&mut self, now: Time) -> Bytes {
-        let Unsent { after, members } = std::mem::take(&mut self.unsent);
-        self.unsent.after = self.number;
-        let view = |name: &String| self.members.get(name).and_then(MemberRecord::view);
+    /// Builds the `changes` event with everything since the previous event, or else a heartbeat.
+    fn next_event(&self, now: Time, Unsent { after, members }: &Unsent, rights: &Rights) -> Bytes {
+        if self.number == *after {
+            return event_of("beat", &serde_json::json!({ "now_ms": ms(now) }));
+        }
+        let view = |name: &String| self.members.get(name)?.view(rights);
+        let is_gone = |name: &&String| rights.reads(Resource::Node, name) && view(name).is_none();
         let changes = Changes {
-            after,
+            after: *after,
             number: self.number,
             now_ms: ms(now),
             members: members.iter().filter_map(view).collect(),
-            gone: members.iter().filter(|name| view(name).is_none()).collect(),
-            problems: &self.problems,
-            log: self.log.after(after),
+            gone: members.iter().filter(is_gone).collect(),
+            problems: self.problems(rights),
+            log: self.log.after(*after, rights),
         };
         event_of("changes", &changes)
     }
 
-    pub(super) fn state(&mut self, now: Time) -> HttpResponse {
+    fn problems(&self, rights: &Rights) -> Vec<ShownProblem> {
+        let seen = |shown: &ShownProblem| ShownProblem {
+            problem: shown.problem.seen_with(rights, &self.own),
+            ..*shown
+        };
+        self.problems.iter().map(seen).collect()
+    }
+
+    pub(super) fn state(&mut self, now: Time, rights: &Rights) -> HttpResponse {
         self.update_distances(now);
         let state = State {
             overlay: &self.overlay,
@@ -341,26 +376,28 @@ impl Page {
             number: self.number,
             now_ms: ms(now),
             incomplete: self.incomplete,
-            problems: &self.problems,
-            members: self.members.values().filter_map(MemberRecord::view).collect(),
-            log: self.log.after(0),
+            is_filtered: !rights.are_unlimited(),
+            problems: self.problems(rights),
+            members: self.members.values().filter_map(|known| known.view(rights)).collect(),
+            log: self.log.after(0, rights),
         };
         HttpResponse::json(&state).with_header("cache-control", "no-store")
     }
 
-    fn history(&self, request: &HttpRequest) -> HttpResponse {
+    fn history(&self, request: &HttpRequest, rights: &Rights) -> HttpResponse {
         let name = request.param("name").unwrap_or_default();
-        let Some(known) = self.members.get(&name).filter(|known| known.is_member()) else {
+        let known = self.members.get(&name).filter(|_| rights.reads(Resource::Node, &name));
+        let Some(known) = known.filter(|known| known.is_member()) else {
             return HttpResponse::error(
                 404,
                 format!("there is no member {name:?}; select a member with ?name=NAME"),
             );
         };
-        let history = serde_json::json!({ "member": name, "history": known.history.after(0) });
+        let history = serde_json::json!({ "member": name, "history": known.history.after(0, rights) });
         HttpResponse::json(&history).with_header("cache-control", "no-store")
     }
 
-    fn listen(&mut self, now: Time, to: Exchange) -> HttpResponse {
+    fn listen(&mut self, now: Time, to: Exchange, rights: &Rights) -> HttpResponse {
         if self.streams.len() >= STREAMS_MAX {
             let why = format!("too many open event streams: the limit is {STREAMS_MAX}");
             return HttpResponse::error(503, why).with_header("retry-after", "5");
@@ -369,7 +406,7 @@ impl Page {
             self.unsent = Unsent { after: self.number, ..Unsent::default() };
             self.sent_at = now;
         }
-        self.streams.insert(to);
+        self.streams.insert(to, rights.clone());
         let hello = serde_json::json!({ "run": self.run, "number": self.number, "now_ms": ms(now) });
         HttpResponse { body: event_of("hello", &hello), ..HttpResponse::events() }
     }
@@ -424,9 +461,11 @@ fn ms(time: Time) -> u64 {
 /// The page's scripts, in execution order.
 const PAGE_SCRIPTS: &[&str] = &[
     include_str!("page/overlay.js"),
+    include_str!("page/access.js"),
     include_str!("page/choice.js"),
     include_str!("page/log.js"),
     include_str!("page/detail.js"),
     include_str!("page/keys.js"),
+    include_str!("page/editor.js"),
     include_str!("page/gossip.js"),
 ];

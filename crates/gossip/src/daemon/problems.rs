@@ -4,9 +4,20 @@
 use log::{info, warn};
 use ovid_agent::time::Time;
 
+use super::acl::{Resource, Rights};
 use super::directory::Directory;
 use super::model::Problem;
 use super::page::Page;
+
+impl Problem {
+    /// The problem as a client sees it. Its text can name any member, but hiding the whole problem would
+    /// make the daemon look healthy.
+    pub(super) fn seen_with(&self, rights: &Rights, own: &str) -> Self {
+        let hidden = "this daemon has a problem, whose description needs a token with agent:read";
+        let text = if rights.reads(Resource::Agent, own) { &self.text } else { hidden };
+        Self { kind: self.kind, text: text.to_owned() }
+    }
+}
 
 /// Replaces the list of problems. Each problem is logged when it begins and when it ends.
 pub(super) fn show(now: Time, problems: Vec<Problem>, directory: &mut Directory, page: &mut Page) {

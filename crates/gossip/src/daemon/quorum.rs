@@ -39,8 +39,8 @@ use ovid_agent::{Exchange, HttpRequest, NetworkEvent, NoMessage, Outbox, Port, W
 use ovid_service::client::{Client, Event, Timing};
 use ovid_service::message::{self, Message, Needs, Response};
 
-pub(super) use self::api::is_route;
-use self::api::{Continuation, PendingChange};
+use self::api::{Continuation, PendingChange, Requester};
+pub(super) use self::api::{Sieve, is_route};
 pub(super) use self::group::Advert;
 use self::group::{Group, LOCAL, Target};
 use self::links::{LinkEvent, Links};
@@ -50,6 +50,7 @@ use self::store::{Command, Query, Store, UNCHANGED};
 use self::upkeep::Upkeep;
 use self::witness::Witness;
 use super::Key;
+use super::acl::{Enforcement, Rights};
 use super::long_responses::LongResponse;
 use super::overlay::Overlay;
 
@@ -61,7 +62,7 @@ pub(super) struct Quorum {
     /// When the current period without a usable leader began.
     leaderless_since: Option<Time>,
     /// What to do with the response to each client's request.
-    pending: SortedMap<Exchange, Continuation>,
+    pending: SortedMap<Exchange, (Continuation, Option<Box<Requester>>)>,
     /// The membership changes and leadership transfers in progress, by call id.
     changes: SortedMap<u64, PendingChange>,
     last_call: u64,
@@ -72,7 +73,7 @@ pub(super) struct Quorum {
     upkeep: Upkeep,
     node_updates: NodeUpdates,
     /// The requests for new sessions that wait until the directory has all external nodes.
-    held: SortedMap<Exchange, HttpRequest>,
+    held: SortedMap<Exchange, (HttpRequest, Rights)>,
     witness: Witness,
     /// The health report of this process, without its log.
     process: Report,
@@ -80,8 +81,10 @@ pub(super) struct Quorum {
     secret: Key,
     /// The messages for this daemon's own voter.
     to_voter: Vec<Local>,
-    /// The responses to requests with `?pretty`, which the daemon finishes.
-    pub(super) to_indent: Vec<LongResponse>,
+    /// The responses that the daemon has yet to filter or indent.
+    pub(super) to_finish: Vec<LongResponse>,
+    /// How strict this daemon's ACLs are. A voter announces it.
+    pub(super) enforcement: Enforcement,
 }
 
 /// The origin of a request to the store.
@@ -116,7 +119,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Quorum {
     /// `size` is the value of `--voters`. `secret` must be unpredictable, and differ on every start.
-    pub(super) fn new(name: &str, size: Option<usize>, secret: Key) -> Self {
+    pub(super) fn new(name: &str, size: Option<usize>, secret: Key, enforcement: Enforcement) -> Self {
         let seed = u64::from_le_bytes(*secret.derived(b"calls").bytes().first_chunk().expect("32 bytes"));
         let peers = size.map(|_| (LOCAL, (name.to_owned(), None))).into_iter().collect();
         Self {
@@ -145,7 +148,8 @@ impl Quorum {
             process: Report::default(),
             secret: secret.derived(b"sessions"),
             to_voter: Vec::new(),
-            to_indent: Vec::new(),
+            to_finish: Vec::new(),
+            enforcement,
         }
     }
 
@@ -219,9 +223,9 @@ impl Quorum {
         }
         self.node_updates.advance(now, &mut overlay.directory, out);
         while !self.has_incomplete_nodes()
-            && let Some((exchange, request)) = self.held.pop_first()
+            && let Some((exchange, (request, rights))) = self.held.pop_first()
         {
-            self.request(now, exchange, &request, overlay, out);
+            self.request(now, exchange, (&request, &rights), overlay, out);
         }
         self.links.requests.drain(..).for_each(|request| out.outside(request));
     }

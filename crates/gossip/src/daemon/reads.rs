@@ -25,17 +25,25 @@ pub(super) struct Reads {
     /// The paths with waiting requests, in the order of their next turns.
     turns: VecDeque<String>,
     paths: SortedMap<String, Queries>,
-    /// The path and query string of each waiting request.
-    targets: SortedMap<Exchange, (String, String)>,
+    /// The path and the query of each waiting request.
+    targets: SortedMap<Exchange, (String, Query)>,
     next_at: Time,
 }
 
-/// The waiting requests for one path, grouped by query string.
+/// What a response depends on, apart from the path.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Query {
+    text: String,
+    /// With ACLs, the id of the client's token.
+    user: Option<String>,
+}
+
+/// The waiting requests for one path, grouped by query.
 #[derive(Debug, Default)]
 struct Queries {
     /// The groups by arrival number, which makes the oldest group the first.
-    order: SortedMap<u64, String>,
-    groups: SortedMap<String, (u64, SortedSet<Exchange>)>,
+    order: SortedMap<u64, Query>,
+    groups: SortedMap<Query, (u64, SortedSet<Exchange>)>,
     arrivals: u64,
 }
 
@@ -49,7 +57,8 @@ const PAUSE: Duration = Duration::from_micros(1);
 impl Reads {
     pub(super) fn push(&mut self, now: Time, exchange: Exchange, request: &HttpRequest) {
         let is_relevant = |pair: &&str| !IGNORED.contains(&pair.split_once('=').map_or(*pair, |pair| pair.0));
-        let query = request.query.split('&').filter(is_relevant).collect::<Vec<_>>().join("&");
+        let text = request.query.split('&').filter(is_relevant).collect::<Vec<_>>().join("&");
+        let query = Query { text, user: request.user.clone() };
         if self.turns.is_empty() {
             self.next_at = now;
         }
@@ -81,7 +90,10 @@ impl Reads {
             self.targets.remove(exchange);
         }
         self.next_at = now + PAUSE;
-        Some((HttpRequest { path, query, ..HttpRequest::new("GET", "/") }, exchanges))
+        Some((
+            HttpRequest { path, query: query.text, user: query.user, ..HttpRequest::new("GET", "/") },
+            exchanges,
+        ))
     }
 
     /// Drops the request of a client that has disconnected.

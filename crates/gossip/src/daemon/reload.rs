@@ -6,7 +6,7 @@
 //! SIGHUP. Each message is one line.
 //!
 //! **Invariants.** A configuration is applied only if all of it is valid. After a reload, the daemon has the
-//! services, checks and tags that it would have after a restart.
+//! services, checks, tags and restrictions that it would have after a restart.
 
 use std::net::SocketAddr;
 
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::overlay::Overlay;
 use super::registrations::Registered;
 use super::spec::HostSpec;
-use super::{Gossip, refused};
+use super::{Gossip, Restrictions, refused};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LoaderAddress {
@@ -35,7 +35,7 @@ pub(crate) struct LoaderAddress {
 pub(crate) struct Loaded {
     /// The number of the request, or 0 after SIGHUP.
     pub(crate) request: u64,
-    pub(crate) host: Result<HostSpec, String>,
+    pub(crate) files: Result<(HostSpec, Restrictions), String>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -127,8 +127,8 @@ impl Gossip {
     }
 
     fn loaded(&mut self, now: Time, loaded: Loaded, out: &mut Outbox<NoMessage>) {
-        let Loaded { request, host, mut warnings } = loaded;
-        let result = host.map_err(rejected).and_then(|host| self.reload(now, host, &mut warnings, out));
+        let Loaded { request, files, mut warnings } = loaded;
+        let result = files.map_err(rejected).and_then(|files| self.reload(now, files, &mut warnings, out));
         let response = match result {
             Ok(()) => {
                 for warning in &warnings {
@@ -150,7 +150,7 @@ impl Gossip {
     fn reload(
         &mut self,
         now: Time,
-        host: HostSpec,
+        (host, restrictions): (HostSpec, Restrictions),
         warnings: &mut Vec<String>,
         out: &mut Outbox<NoMessage>,
     ) -> Result<(), String> {
@@ -161,6 +161,7 @@ impl Gossip {
         let wanted: Vec<Registered> =
             self.overlays.iter().map(wanted).collect::<Result<_, _>>().map_err(rejected)?;
         self.settings.host = host;
+        self.restrict(restrictions, out);
         let mut errors = Vec::new();
         for (overlay, wanted) in self.overlays.iter_mut().zip(wanted) {
             warnings.extend(wanted.warnings());

@@ -4,6 +4,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
+
 use log::{error, info};
 use ovid_agent::text::metrics::{CONTENT_TYPE, Page};
 use ovid_agent::time::Time;
@@ -13,13 +15,14 @@ use ovid_agent::{
 };
 use ovid_service::consul_kv::check_tenant;
 
+use super::acl::Rights;
 use super::bridge::GossiperlBridge;
 use super::consul::indenter::Indenter;
 use super::consul::listing::Listing;
 use super::consul::{self, Local, Outcome};
 use super::directory::Directory;
 use super::dns::{self, Questions, Transport};
-use super::long_responses::LongResponse;
+use super::long_responses::{Body, LongResponse};
 use super::model::Command;
 use super::overlay::Overlay;
 use super::settings::Settings;
@@ -31,7 +34,7 @@ const DAEMON_WIDE: [&str; 3] = ["/metrics", "/ui/overlays", "/v1/catalog/datacen
 const LISTS: [&str; 4] = ["/sd/prometheus", "/api/members", "/api/services", "/ui/state"];
 
 /// The cluster that a request addresses.
-enum Addressee {
+pub(super) enum Addressee {
     /// The index of a cluster that uses the native protocol.
     Own(usize),
     /// The name of an overlay that uses gossiperl's protocol.
@@ -97,7 +100,13 @@ impl Gossip {
         // Call the free function `directories`, because the method of that name would borrow all of `self`,
         // and `self.dns` must be borrowed mutably.
         let directories = directories(&self.settings, &self.overlays, self.bridge.as_ref());
-        self.dns.as_mut()?.answer(&directories, question, transport)
+        let dns = self.dns.as_mut()?;
+        if !self.tokens.are_checked() {
+            return dns.answer(&directories, question, transport);
+        }
+        let Some(rights) = self.tokens.dns_rights() else { return dns::failure(question) };
+        let seen: Vec<Cow<'_, Directory>> = directories.iter().map(|it| it.seen_with(&rights)).collect();
+        dns.answer(&seen.iter().map(Cow::as_ref).collect::<Vec<_>>(), question, transport)
     }
 
     fn directories(&self) -> Vec<&Directory> {
@@ -121,6 +130,9 @@ impl Gossip {
         request: &HttpRequest,
         out: &mut Outbox<NoMessage>,
     ) {
+        if let Err(response) = self.settings.restrictions.screen(request) {
+            return out.respond(exchange, response);
+        }
         if GossiperlBridge::is_route(request) {
             // Handle this before checking the daemon's token, because gossiperl's REST API has its own users
             // and tokens.
@@ -129,22 +141,20 @@ impl Gossip {
             }
             return;
         }
-        if request.method != "GET" && !self.may_change(port, request) {
-            return out.respond(
-                exchange,
-                refused(
-                    403,
-                    "changes require this daemon's token: send the header Authorization: Bearer TOKEN",
-                ),
-            );
-        }
         let path = request.segments();
-        if quorum::is_route(&path) && !self.may_change(port, request) {
-            return out.respond(
-                exchange,
-                refused(403, "keys require this daemon's token: send the header Authorization: Bearer TOKEN"),
-            );
+        match self.admit(port, request, &path) {
+            Ok((request, rights)) => self.route(now, exchange, (&path, &request, &rights), out),
+            Err(response) => out.respond(exchange, response),
         }
+    }
+
+    fn route(
+        &mut self,
+        now: Time,
+        exchange: Exchange,
+        (path, request, rights): (&[&str], &HttpRequest, &Rights),
+        out: &mut Outbox<NoMessage>,
+    ) {
         if let Err(response) = check_tenant(request) {
             return out.respond(exchange, response);
         }
@@ -163,33 +173,33 @@ impl Gossip {
             Err(response) => return out.respond(exchange, response),
         };
         let overlay = &mut self.overlays[index];
-        if quorum::is_route(&path) {
+        if quorum::is_route(path) {
             return match index {
-                0 => self.quorum.request(now, exchange, request, overlay, out),
+                0 => self.quorum.request(now, exchange, (request, rights), overlay, out),
                 _ => out.respond(exchange, refused(501, "a daemon serves keys only in its first cluster")),
             };
         }
-        if let Some(response) = self.quorum.status(&path).filter(|_| is_read && index == 0) {
+        if let Some(response) = self.quorum.status(path).filter(|_| is_read && index == 0) {
             return out.respond(exchange, response);
         }
         if is_read && (path.starts_with(&["v1"]) || LISTS.contains(&&*request.path)) {
-            return match overlay.consul.hold(now, &overlay.directory, exchange, request) {
+            return match overlay.consul.hold(now, &overlay.directory.seen_with(rights), exchange, request) {
                 Ok(true) => {}
                 Ok(false) => self.reads.push(now, exchange, request),
                 Err(response) => out.respond(exchange, response),
             };
         }
-        if let Some(response) = overlay.page.request(now, exchange, request) {
+        if let Some(response) = overlay.page.request_with(now, exchange, request, rights) {
             return out.respond(exchange, response);
         }
-        match path[..] {
+        match path {
             ["v1", ..] => match overlay.consul.write(&overlay.directory, request) {
                 Ok((Some(operation), response)) => {
-                    self.command(now, Pending { exchange, overlay: index, operation, response }, out);
+                    self.command(now, Pending { exchange, overlay: index, operation, response }, rights, out);
                 }
                 Ok((None, response)) | Err(response) => out.respond(exchange, response),
             },
-            ["api", ref path @ ..] => self.api(now, index, exchange, (path, request), out),
+            ["api", path @ ..] => self.api(now, index, exchange, (path, request, rights), out),
             _ => out.respond(exchange, refused(404, "not found; the web page is at /")),
         }
     }
@@ -210,34 +220,45 @@ impl Gossip {
             return;
         }
         let Some((request, exchanges)) = self.reads.pop(now) else { return };
-        if let Ok(Addressee::Own(index)) = self.overlay_of(&request)
-            && let Some((listing, response)) = Listing::start(&self.overlays[index].directory, &request)
+        let rights = self.authorize(&request);
+        if let (Ok(Addressee::Own(index)), Ok(rights)) = (self.overlay_of(&request), &rights)
+            && let Some((listing, response)) =
+                Listing::start(&self.overlays[index].directory.seen_with(rights), &request)
         {
-            let (exchanges, listing) = (exchanges.into_iter().collect(), Some(listing));
+            let (exchanges, body) = (exchanges.into_iter().collect(), Some(Body::Listing(Box::new(listing))));
             let indenter = request.param("pretty").map(|_| Indenter::default());
-            return self.long_responses.push(now, LongResponse { exchanges, response, listing, indenter });
+            return self.long_responses.push(now, LongResponse { exchanges, response, body, indenter });
         }
-        let response = self.daemon_wide_response(&request).unwrap_or_else(|| {
-            let Ok(Addressee::Own(index)) = self.overlay_of(&request) else { return consul::no_datacenter() };
-            let overlay = &mut self.overlays[index];
-            match &*request.path {
-                "/sd/prometheus" => prometheus::targets(&overlay.directory, &request),
-                "/api/members" => HttpResponse::json(&overlay.member_list(now)),
-                "/api/services" => HttpResponse::json(&overlay.service_list()),
-                "/ui/state" => overlay.page.state(now),
-                _ => {
-                    let dns = self.settings.dns.map(|at| (at, &*self.settings.domain));
-                    consul::read(&overlay.directory, Local { dns, cluster: Some(&overlay.cluster) }, &request)
-                }
-            }
-        });
+        let response = HttpResponse::from(rights.map(|rights| self.read(now, &request, &rights)));
         for exchange in exchanges {
             out.respond(exchange, response.clone());
         }
     }
 
+    fn read(&mut self, now: Time, request: &HttpRequest, rights: &Rights) -> HttpResponse {
+        if let Some(response) = self.daemon_wide_response(request, rights) {
+            return response;
+        }
+        let Ok(Addressee::Own(index)) = self.overlay_of(request) else { return consul::no_datacenter() };
+        if request.path == "/ui/state" {
+            return self.overlays[index].page.state(now, rights);
+        }
+        let overlay = &self.overlays[index];
+        let directory = overlay.directory.seen_with(rights);
+        match &*request.path {
+            "/sd/prometheus" => prometheus::targets(&directory, request),
+            "/api/members" => HttpResponse::json(&overlay.member_list(now, &directory)),
+            "/api/services" => HttpResponse::json(&Overlay::service_list(&directory)),
+            _ => {
+                let dns = self.settings.dns.map(|at| (at, &*self.settings.domain));
+                let has_acls = self.tokens.are_checked();
+                consul::read(&directory, Local { dns, cluster: Some(&overlay.cluster), has_acls }, request)
+            }
+        }
+    }
+
     /// Handles a request that concerns all clusters at once. Returns `None` for any other request.
-    fn daemon_wide_response(&self, request: &HttpRequest) -> Option<HttpResponse> {
+    fn daemon_wide_response(&self, request: &HttpRequest, rights: &Rights) -> Option<HttpResponse> {
         Some(match request.segments()[..] {
             ["metrics"] => {
                 let mut page = Page::default();
@@ -245,7 +266,10 @@ impl Gossip {
                 self.quorum.add_metrics(&mut page);
                 HttpResponse::new(CONTENT_TYPE, page.finish())
             }
-            ["ui", "overlays"] => page::choices(&self.directories()),
+            ["ui", "overlays"] => {
+                let seen: Vec<_> = self.directories().iter().map(|known| known.seen_with(rights)).collect();
+                page::choices(&seen.iter().map(Cow::as_ref).collect::<Vec<_>>())
+            }
             ["v1", "catalog", "datacenters"] => {
                 let names: Vec<&str> = self.directories().iter().map(|known| known.overlay()).collect();
                 consul::datacenters(&names)
@@ -279,30 +303,9 @@ impl Gossip {
         }
     }
 
-    /// Whether a request may change state or read keys. A request to a loopback address may, unless
-    /// `require_token` is set. Any other needs the token.
-    fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
-        let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize).map(|(at, _)| at);
-        let is_exempt = !self.settings.require_token && at.is_some_and(|at| at.ip().is_loopback());
-        let Some(token) = &self.settings.token else { return is_exempt };
-        let bearer = request
-            .header("authorization")
-            .and_then(|value| value.split_once(' '))
-            .map(|(_, token)| token.trim());
-        // Older Consul clients send the token as a parameter.
-        let parameter = request.param("token");
-        let headers = [
-            bearer,
-            request.header("x-consul-token"),
-            request.header("x-session-token"),
-            parameter.as_deref(),
-        ];
-        is_exempt || headers.into_iter().flatten().any(|given| token.matches(given))
-    }
-
     /// The cluster that a request names in its `overlay` parameter or in Consul's `dc` parameter. The default
     /// is the first cluster.
-    fn overlay_of(&self, request: &HttpRequest) -> Result<Addressee, HttpResponse> {
+    pub(super) fn overlay_of(&self, request: &HttpRequest) -> Result<Addressee, HttpResponse> {
         let known: Vec<&str> = self.directories().iter().map(|known| known.overlay()).collect();
         let wanted = request.param("overlay").or_else(|| request.param("dc")).filter(|name| !name.is_empty());
         let found = match &wanted {

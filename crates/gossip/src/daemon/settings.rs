@@ -8,6 +8,7 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::{Mistake, SecretText, Setup};
 use serde::Deserialize;
 
+use super::access::Restrictions;
 use super::cluster::keys::Key;
 use super::gossiperl::settings::seed;
 use super::gossiperl::{self, Access, Protocol};
@@ -34,6 +35,7 @@ pub(super) struct Settings {
     pub(super) token: Option<SecretText>,
     /// Whether loopback ports need the token too.
     pub(super) require_token: bool,
+    pub(super) restrictions: Restrictions,
     /// The sites whose pages may use the HTTP ports, and further names by which clients reach them.
     pub(super) origins: Vec<String>,
     /// Whether the daemon leaves its clusters when it is stopped by a signal.
@@ -159,6 +161,7 @@ impl Settings {
             plain: setup.attr_or("plain", false)?,
             token: setup.attr("token")?,
             require_token: setup.attr_or("require_token", false)?,
+            restrictions: setup.attr_or("restrictions", Restrictions::default())?,
             origins: setup.attr_or("origins", Vec::new())?,
             // As in Consul, a server is expected to come back, and a client is not.
             leave_on_terminate: setup.attr_or("leave_on_terminate", !is_voter)?,
@@ -206,7 +209,7 @@ impl Settings {
                 );
                 return Err(Mistake::in_attr("http", what));
             }
-            if self.token.is_none() {
+            if self.token.is_none() && !self.restrictions.denies_by_default() {
                 let what = format!("{at} is open to other hosts: it needs a \"token\" to authorise changes");
                 return Err(Mistake::in_attr("http", what));
             }

@@ -175,7 +175,7 @@ impl Service for Cluster {
         let peer = peers[rng.index(peers.len())];
         match rng.below(100) {
             0..5 if self.change.is_none() => {
-                let request = |change| HttpRequest::new("POST", "/api/voters").with_json(&change);
+                let request = |change| HttpRequest::new("POST", "/api/voters").by_owner().with_json(&change);
                 self.change =
                     self.choose_change(world, rng).map(|change| world.request(peer, HTTP, request(change)));
             }

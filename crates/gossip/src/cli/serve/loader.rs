@@ -70,16 +70,16 @@ fn serve(daemon: &TcpStream, mut hangups: Signals, load: &(dyn Fn(u64) -> Vec<u8
 
 /// Reads the files, and returns the response line.
 fn load(args: &ServeArgs, started_with: &AgentSettings, request: u64) -> Vec<u8> {
-    let line = |host, warnings| {
-        let mut line = serde_json::to_vec(&Loaded { request, host, warnings }).expect("texts and numbers");
+    let line = |files, warnings| {
+        let mut line = serde_json::to_vec(&Loaded { request, files, warnings }).expect("texts and numbers");
         line.push(b'\n');
         line
     };
     let loaded = match args.read_files() {
-        Ok(Configured { host, settings, mut warnings }) => {
+        Ok(Configured { host, settings, restrictions, mut warnings }) => {
             let changed = started_with.differences(&settings);
             warnings.extend(changed.map(|name| format!("the change to {name} needs a restart")));
-            line(Ok(host), warnings)
+            line(Ok((host, restrictions)), warnings)
         }
         Err(error) => line(Err(format!("{error:#}")), Vec::new()),
     };

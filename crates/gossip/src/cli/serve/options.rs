@@ -9,6 +9,7 @@ use super::super::{HTTP, HTTP_CONSUL};
 use super::ServeArgs;
 use super::overlays::{OverlayOptions, Wire};
 use crate::daemon::Key;
+use crate::daemon::files::Configured;
 use crate::daemon::files::agent::AgentSettings;
 
 /// The options that configuration files can set.
@@ -59,11 +60,9 @@ pub(super) fn advertised(text: &str) -> Result<Advertised, String> {
 
 impl Options {
     /// Resolves the options. Adds a warning for each setting in the files that is not applied as written.
-    pub(super) fn of(
-        args: &ServeArgs,
-        files: &AgentSettings,
-        warnings: &mut Vec<String>,
-    ) -> anyhow::Result<Self> {
+    pub(super) fn of(args: &ServeArgs, configured: &mut Configured) -> anyhow::Result<Self> {
+        let Configured { settings: files, restrictions, warnings, .. } = configured;
+        let is_guarded = args.token.is_some() || restrictions.denies_by_default();
         let (overlay, port, domain) =
             if args.config_dir.is_empty() { ("default", 7946, "ovid") } else { ("dc1", 8301, "consul") };
         let port = args.port.or(files.port("ports.serf_lan", Some(port)));
@@ -76,8 +75,8 @@ impl Options {
             secret: args.secret.clone(),
             lan: args.lan,
         };
-        let advertise = files.address(&["advertise_addr"]).map(|ip| Advertised { ip, port: None });
-        let advertise = args.advertise.or(advertise);
+        let advertise = files.addresses(&["advertise_addr"], "--advertise")?;
+        let advertise = args.advertise.or(advertise.map(|ips| Advertised { ip: ips[0], port: None }));
         if first.wire == Wire::Gossiperl
             && advertise.and_then(|at| at.port).is_some_and(|at| at != first.port)
         {
@@ -88,36 +87,33 @@ impl Options {
         let mut options = Self {
             name: args.name.clone().or_else(|| files.node_name.clone()),
             overlays: [first].into_iter().chain(args.also.iter().cloned()).collect(),
-            bind: args
-                .bind
-                .or(files.address(&["serf_lan", "bind_addr"]))
-                .unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+            bind: args.bind.map_or_else(|| bind(files), Ok)?,
             advertise,
             data: data.unwrap_or_else(|| "ovid-data".into()),
             verbose: if args.verbose > 0 { args.verbose } else { files.verbose.unwrap_or(0) },
             http: args.http.clone(),
             https: args.https.clone(),
             tls: None,
-            dns: args.dns.or_else(|| dns(files, warnings)),
+            dns: args.dns.map_or_else(|| dns(files, warnings), |at| Ok(Some(at)))?,
             domain: args.domain.as_deref().or(files.domain.as_deref()).unwrap_or(domain).to_owned(),
-            remote_scripts: args.remote_scripts || files.remote_scripts,
+            remote_scripts: args.remote_scripts || files.remote_scripts == Some(true),
             voters: args.voters.or_else(|| voters(files, warnings)),
             leave_on_terminate: args.leave_on_terminate.or(files.leave_on_terminate),
         };
-        options.set_https(args, files, warnings)?;
-        options.set_http(args, files, warnings);
+        options.set_https(args, (files, is_guarded), warnings)?;
+        options.set_http(args, (files, is_guarded), warnings)?;
         Ok(options)
     }
 
     fn set_https(
         &mut self,
         args: &ServeArgs,
-        files: &AgentSettings,
+        (files, is_guarded): (&AgentSettings, bool),
         warnings: &mut Vec<String>,
     ) -> anyhow::Result<()> {
         if self.https.is_empty() {
-            let missing = args.token.is_none().then_some("--token");
-            self.https = on_loopback_unless_safe(listeners(files, "https", None), missing, warnings);
+            let missing = (!is_guarded).then_some("--token");
+            self.https = on_loopback_unless_safe(listeners(files, "https", None)?, missing, warnings);
         }
         let given = args.tls_certificate.clone().zip(args.tls_key.clone());
         let configured = files.tls_file("cert_file").zip(files.tls_file("key_file"));
@@ -138,32 +134,47 @@ impl Options {
         Ok(())
     }
 
-    fn set_http(&mut self, args: &ServeArgs, files: &AgentSettings, warnings: &mut Vec<String>) {
+    fn set_http(
+        &mut self,
+        args: &ServeArgs,
+        (files, is_guarded): (&AgentSettings, bool),
+        warnings: &mut Vec<String>,
+    ) -> anyhow::Result<()> {
         if !self.http.is_empty() {
-            return;
+            return Ok(());
         }
         let is_configured =
             files.names().any(|name| matches!(name, "client_addr" | "addresses.http" | "ports.http"));
         if !is_configured && args.config_dir.is_empty() {
             self.http.extend(TcpListener::bind(HTTP).is_ok().then_some(HTTP));
         }
-        let missing = match (args.token.is_some(), args.plain || self.tls.is_some()) {
+        let missing = match (is_guarded, args.plain || self.tls.is_some()) {
             (true, true) => None,
             (true, false) => Some("--plain or --tls-certificate"),
             (false, true) => Some("--token"),
             (false, false) => Some("--token, and --plain or --tls-certificate"),
         };
-        let configured = listeners(files, "http", Some(HTTP_CONSUL.port()));
+        let configured = listeners(files, "http", Some(HTTP_CONSUL.port()))?;
         self.http.extend(on_loopback_unless_safe(configured, missing, warnings));
         self.http.retain(|at| self.https.iter().all(|https| https.port() != at.port()));
+        Ok(())
     }
 }
 
 /// The listen addresses that the files configure for the client port `kind`.
-fn listeners(files: &AgentSettings, kind: &str, default_port: Option<u16>) -> Vec<SocketAddr> {
-    let ips = files.addresses(&[&format!("addresses.{kind}"), "client_addr"]).unwrap_or(LOOPBACK);
-    let port = files.port(&format!("ports.{kind}"), default_port);
-    ips.iter().filter_map(|ip| Some(SocketAddr::new(*ip, port?))).collect()
+fn listeners(
+    files: &AgentSettings,
+    kind: &str,
+    default_port: Option<u16>,
+) -> anyhow::Result<Vec<SocketAddr>> {
+    let Some(port) = files.port(&format!("ports.{kind}"), default_port) else { return Ok(Vec::new()) };
+    let ips = files.addresses(&[&format!("addresses.{kind}"), "client_addr"], &format!("--{kind}"))?;
+    Ok(ips.unwrap_or(LOOPBACK).iter().map(|ip| SocketAddr::new(*ip, port)).collect())
+}
+
+fn bind(files: &AgentSettings) -> anyhow::Result<IpAddr> {
+    let ips = files.addresses(&["serf_lan", "bind_addr"], "--bind")?;
+    Ok(ips.map_or(Ipv4Addr::UNSPECIFIED.into(), |ips| ips[0]))
 }
 
 fn voters(files: &AgentSettings, warnings: &mut Vec<String>) -> Option<u8> {
@@ -177,11 +188,11 @@ fn voters(files: &AgentSettings, warnings: &mut Vec<String>) -> Option<u8> {
     files.voters.filter(|_| files.is_server)
 }
 
-fn dns(files: &AgentSettings, warnings: &mut Vec<String>) -> Option<SocketAddr> {
-    let all = listeners(files, "dns", Some(8600));
-    let (first, others) = all.split_first()?;
+fn dns(files: &AgentSettings, warnings: &mut Vec<String>) -> anyhow::Result<Option<SocketAddr>> {
+    let all = listeners(files, "dns", Some(8600))?;
+    let Some((first, others)) = all.split_first() else { return Ok(None) };
     warnings.extend(others.iter().map(|at| format!("DNS listens only on {first}, not on {at}")));
-    Some(*first)
+    Ok(Some(*first))
 }
 
 /// Replaces non-loopback addresses with loopback if `missing` is set. `missing` names the flags that are
@@ -228,7 +239,7 @@ mod tests {
         let mut files = ServiceFiles::default();
         files.add_hcl("a.hcl", hcl).expect("valid");
         let mut read = files.finish().expect("complete");
-        (Options::of(&args, &read.settings, &mut read.warnings).expect("valid"), read.warnings.join("\n"))
+        (Options::of(&args, &mut read).expect("valid"), read.warnings.join("\n"))
     }
 
     fn shown(addresses: impl IntoIterator<Item = SocketAddr>) -> Vec<String> {
@@ -256,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_alone_never_opens_the_api_to_other_hosts() {
+    fn a_file_never_opens_an_unguarded_api_to_other_hosts() {
         let hcl = r#"client_addr = "0.0.0.0""#;
         let (read, warnings) = options("--plain", hcl);
         assert_eq!(shown(read.http.into_iter().chain(read.dns)), ["127.0.0.1:8500", "0.0.0.0:8600"]);
@@ -266,6 +277,10 @@ mod tests {
             "{warnings}"
         );
         assert_eq!(shown(options("--plain --token t", hcl).0.http), ["0.0.0.0:8500"]);
+        for (policy, expected) in [("allow", "127.0.0.1:8500"), ("deny", "0.0.0.0:8500")] {
+            let hcl = format!(r#"{hcl} acl {{ enabled = true default_policy = "{policy}" }}"#);
+            assert_eq!(shown(options("--plain", &hcl).0.http), [expected]);
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
-use ovid_agent::{Done, Exchange, HttpRequest, HttpResponse, NetworkRequest, NoMessage, Outbox};
+use ovid_agent::{Done, Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
 use serde_json::{Value, json};
 
 use super::super::api::command_of;
@@ -254,10 +254,8 @@ impl View {
         }
     }
 
-    /// Closes the browsers' event streams because the overlay is being removed.
+    /// Closes the browsers' event streams.
     pub(super) fn end(&mut self, out: &mut Outbox<NoMessage>) {
-        for to in self.page.take_streams() {
-            out.outside(NetworkRequest::HttpBody { to, bytes: bytes::Bytes::new(), last: true });
-        }
+        self.page.end_streams(out);
     }
 }

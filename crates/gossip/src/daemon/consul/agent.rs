@@ -4,6 +4,7 @@ use ovid_agent::health::Vitals;
 use ovid_agent::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 
+use super::super::acl::{Level, Resource};
 use super::super::directory::{Directory, Instance};
 use super::super::model::{CheckDefinition, Command, Probe, Status};
 use super::super::prometheus;
@@ -23,43 +24,51 @@ const CHECKS_MAX: usize = 4096;
 
 /// Handles a read under `/v1/agent`. Returns `None` if there is no such endpoint.
 pub(super) fn answer(
-    directory: &Directory,
+    seen: &Directory,
     request: &HttpRequest,
     path: &[&str],
 ) -> Option<Result<HttpResponse, HttpResponse>> {
-    let own = directory.own();
+    // Unlike in the catalog, the right to read a service suffices here, without that to read the node.
+    let (directory, rights, own) = (&*seen.unfiltered(), seen.rights(), seen.own());
+    let readable = |found: &Instance<'_>| rights.require(Resource::Service, &found.service.name, Level::Read);
+    let service = |id: &[&str]| {
+        let found = directory.service(own, &path_end(id)).ok_or_else(|| unknown_service(&path_end(id)))?;
+        readable(&found).map(|()| found)
+    };
     Some(match path {
         ["version"] => Ok(HttpResponse::json(&json!({ "HumanVersion": API_VERSION, "SHA": REVISION }))),
         ["members"] if flag(request, "wan") == Ok(true) => Ok(HttpResponse::json(&json!([]))),
-        ["members"] => list(request, directory.members().map(|member| AgentMember::of(directory, member))),
+        ["members"] => list(request, seen.members().map(|member| AgentMember::of(directory, member))),
         ["services"] => {
-            let services = directory.services_of(own);
+            let services = directory.services_of(own).filter(|found| readable(found).is_ok());
             map(request, services.map(|found| (&*found.service.id, Service::of(directory, found))))
         }
-        ["service", id @ ..] => directory
-            .service(own, &path_end(id))
-            .map(|found| HttpResponse::json(&Service::of(directory, found)))
-            .ok_or_else(|| unknown_service(&path_end(id))),
+        ["service", id @ ..] => service(id).map(|found| HttpResponse::json(&Service::of(directory, found))),
         ["checks"] => {
             let member = directory.member(own);
             let checks = member.into_iter().flat_map(|member| {
-                let checks = directory.checks_of(own);
+                let checks = directory.checks_of(own).filter(move |check| {
+                    match directory.service(own, &check.service) {
+                        Some(found) => readable(&found).is_ok(),
+                        None => rights.reads(Resource::Node, own),
+                    }
+                });
                 checks.map(move |check| (&*check.id, Check::of(directory, member, check)))
             });
             map(request, checks)
         }
-        ["health", "service", "id", id @ ..] => directory
-            .service(own, &path_end(id))
-            .map(|found| health(directory, request, &[found], false))
-            .ok_or_else(|| unknown_service(&path_end(id))),
+        ["health", "service", "id", id @ ..] => {
+            service(id).map(|found| health(directory, request, &[found], false))
+        }
         ["health", "service", "name", name @ ..] => {
             let name = path_end(name);
             let of_name = |found: &Instance<'_>| found.service.name.eq_ignore_ascii_case(&name);
             let found: Vec<Instance<'_>> = directory.services_of(own).filter(of_name).collect();
-            if found.is_empty() {
-                Err(unknown_service(&name))
-            } else {
-                Ok(health(directory, request, &found, true))
+            match rights.require(Resource::Service, &name, Level::Read) {
+                Ok(()) if found.is_empty() => Err(unknown_service(&name)),
+                allowed => allowed
+                    .and_then(|()| found.iter().try_for_each(readable))
+                    .map(|()| health(directory, request, &found, true)),
             }
         }
         ["metrics"] => Ok(metrics(directory, request)),

@@ -10,6 +10,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse};
 
+use super::super::acl::Rights;
 use super::super::directory::{Directory, Topic};
 use super::{index_of, refused};
 
@@ -37,6 +38,7 @@ struct BlockingQuery {
     topic: Topic,
     index: u64,
     request: HttpRequest,
+    rights: Rights,
 }
 
 impl BlockingQueries {
@@ -54,11 +56,12 @@ impl BlockingQueries {
             return Err(refused(429, why).with_header("retry-after", "1"));
         }
         let index = index_of(directory, &topic, request);
-        // Only the URL is needed to compute the response.
+        // Only the URL and the token's id are needed to compute the response.
         let request = HttpRequest { headers: Vec::new(), body: Bytes::new(), ..request.clone() };
         self.by_time.insert((until, exchange));
         self.by_topic.insert((topic.clone(), index, exchange));
-        self.requests.insert(exchange, BlockingQuery { until, topic, index, request });
+        let rights = directory.rights().clone();
+        self.requests.insert(exchange, BlockingQuery { until, topic, index, request, rights });
         Ok(())
     }
 
@@ -72,10 +75,9 @@ impl BlockingQueries {
             let has_new_events = std::mem::replace(&mut self.events_seen, events) != events;
             for (topic, index, exchange) in &self.by_topic {
                 if *topic == Topic::Events {
-                    // The event index depends on the request's filters, so compute it for each request.
-                    if has_new_events
-                        && *index != index_of(directory, topic, &self.requests[exchange].request)
-                    {
+                    // The event index depends on the request's filters and rights, so compute it for each.
+                    let BlockingQuery { request, rights, .. } = &self.requests[exchange];
+                    if has_new_events && *index != index_of(&directory.seen_with(rights), topic, request) {
                         due.push(*exchange);
                     }
                     continue;
@@ -97,7 +99,7 @@ impl BlockingQueries {
     }
 
     pub(super) fn forget(&mut self, exchange: Exchange) -> Option<HttpRequest> {
-        let BlockingQuery { until, topic, index, request } = self.requests.remove(&exchange)?;
+        let BlockingQuery { until, topic, index, request, .. } = self.requests.remove(&exchange)?;
         self.by_time.remove(&(until, exchange));
         self.by_topic.remove(&(topic, index, exchange));
         Some(request)

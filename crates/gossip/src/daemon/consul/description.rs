@@ -35,16 +35,17 @@ pub(super) fn of(directory: &Directory, local: Local<'_>) -> Value {
         },
         "Coord": member.map(|member| coordinates::of(member, local)),
         "Member": member.map(|member| AgentMember::of(directory, member)),
-        "Stats": stats(directory),
+        "Stats": stats(directory, local.has_acls),
         "Meta": member.into_iter().flat_map(metadata).collect::<SortedMap<_, _>>(),
     })
 }
 
 /// The statistics that `consul info` prints. All values must be strings.
-fn stats(directory: &Directory) -> Value {
+fn stats(directory: &Directory, has_acls: bool) -> Value {
     let own = directory.own();
     let checks = |kind| directory.checks_of(own).filter(|check| check.kind == kind).count().to_string();
     let members = |state| directory.members().filter(|member| member.state == state).count().to_string();
+    let acl = if has_acls { "enabled" } else { "disabled" };
     json!({
         "agent": {
             "check_monitors": checks("script"),
@@ -53,7 +54,7 @@ fn stats(directory: &Directory) -> Value {
             "services": directory.services_of(own).count().to_string(),
         },
         "build": { "prerelease": "", "revision": REVISION, "version": API_VERSION },
-        "consul": { "acl": "disabled", "known_servers": "0", "server": "false" },
+        "consul": { "acl": acl, "known_servers": "0", "server": "false" },
         "serf_lan": {
             "encrypted": "true",
             "failed": members(MemberState::Failed),

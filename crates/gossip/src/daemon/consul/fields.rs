@@ -17,6 +17,22 @@ pub struct FieldError {
     pub why: String,
 }
 
+impl FieldError {
+    pub(in crate::daemon) fn new(field: &str, why: impl Into<String>) -> Self {
+        Self { field: field.to_owned(), why: why.into() }
+    }
+}
+
+/// The fields of an object, or of all objects in a list, which is how HCL represents a repeated block.
+pub(in crate::daemon) fn blocks<'a>(
+    path: &str,
+    value: &'a Value,
+) -> Result<Vec<(&'a String, &'a Value)>, FieldError> {
+    let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let objects: Option<Vec<_>> = values.iter().map(Value::as_object).collect();
+    Ok(objects.ok_or_else(|| FieldError::new(path, "expected an object"))?.into_iter().flatten().collect())
+}
+
 /// The fields of one object.
 #[derive(Clone, Debug)]
 pub struct Fields<'a> {

@@ -53,7 +53,7 @@ impl Directory {
             tags: meta,
             coordinate: Coordinate::ORIGIN,
         };
-        let entry = Arc::make_mut(self.entries.entry(name.to_owned()).or_default());
+        let entry = Arc::make_mut(Arc::make_mut(&mut self.entries).entry(name.to_owned()).or_default());
         entry.external = Some(address);
         let old_checks: Vec<String> =
             entry.checks.keys().filter(|id| !checks.contains_key(*id)).cloned().collect();

@@ -4,7 +4,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use super::super::model::Service;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Names {
     /// Keyed by lowercase name.
     named: SortedMap<String, Named>,
@@ -14,7 +14,7 @@ pub(super) struct Names {
 }
 
 /// The instances that share a service name.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Named {
     /// The name in the spelling with which its first instance was registered.
     pub(super) shown: String,

@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 
 use ovid_agent::sorted::SortedMap;
 
+use super::super::acl::Resource;
 use super::super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
 use super::super::spec::{ServiceSpec, TaggedAddress};
 use super::names::Named;
@@ -46,23 +47,22 @@ impl Directory {
 
     /// All members, including those that have left.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
-        self.entries
-            .values()
+        self.visible_entries()
             .filter(|entry| entry.external.is_none())
             .filter_map(|entry| entry.member.as_ref())
     }
 
     pub fn member(&self, name: &str) -> Option<&Member> {
-        self.entries.get(name).filter(|entry| entry.external.is_none())?.member.as_ref()
+        self.visible_entry(name).filter(|entry| entry.external.is_none())?.member.as_ref()
     }
 
     /// The nodes in the catalog: the members that have not left, and the external nodes.
     pub(in crate::daemon) fn nodes(&self) -> impl Iterator<Item = &Member> {
-        self.entries.values().filter_map(|entry| entry.listed())
+        self.visible_entries().filter_map(Entry::listed)
     }
 
     pub(in crate::daemon) fn node(&self, name: &str) -> Option<&Member> {
-        self.entries.get(name)?.listed()
+        self.visible_entry(name)?.listed()
     }
 
     /// Looks up a member in the catalog by name, ignoring case.
@@ -77,7 +77,7 @@ impl Directory {
 
     /// All service names, sorted.
     pub fn names(&self) -> impl Iterator<Item = Name<'_>> {
-        self.names.iter().map(Name)
+        self.names.iter().filter(|named| self.rights.reads(Resource::Service, &named.shown)).map(Name)
     }
 
     /// The instances of the service `name`, ignoring case.
@@ -92,31 +92,34 @@ impl Directory {
 
     fn instances_of<'a>(&'a self, named: Option<&'a Named>) -> impl Iterator<Item = Instance<'a>> {
         let ids = named.into_iter().flat_map(|named| &named.instances);
-        ids.filter_map(|(member, id)| Instance::of(self.entries.get(member)?, id))
+        ids.filter_map(|(member, id)| self.service(member, id))
     }
 
     /// The services of a member.
     pub fn services_of(&self, member: &str) -> impl Iterator<Item = Instance<'_>> {
-        self.entries.get(member).into_iter().flat_map(|entry| Instance::all_of(entry))
+        self.visible_entry(member).into_iter().flat_map(Instance::all_of).filter(|it| self.shows(it))
     }
 
     /// All service instances, grouped by member.
     pub fn all_instances(&self) -> impl Iterator<Item = Instance<'_>> {
-        self.entries.values().flat_map(|entry| Instance::all_of(entry))
+        self.visible_entries().flat_map(Instance::all_of).filter(|it| self.shows(it))
     }
 
     pub fn service(&self, member: &str, id: &str) -> Option<Instance<'_>> {
-        Instance::of(self.entries.get(member)?, id)
+        Instance::of(self.visible_entry(member)?, id).filter(|it| self.shows(it))
     }
 
     /// The checks of a member and its services, excluding the built-in [`liveness`] check.
     pub fn checks_of(&self, member: &str) -> impl Iterator<Item = &Check> {
-        let entry = self.entries.get(member).filter(|entry| entry.listed().is_some());
-        entry.into_iter().flat_map(|entry| entry.checks.values().map(Deref::deref))
+        let entry = self.visible_entry(member).filter(|entry| entry.listed().is_some());
+        entry.into_iter().flat_map(move |entry| {
+            entry.checks.values().map(Deref::deref).filter(move |check| self.shows_check(entry, check))
+        })
     }
 
     pub fn check(&self, member: &str, id: &str) -> Option<&Check> {
-        self.entries.get(member)?.checks.get(id).map(Deref::deref)
+        let entry = self.visible_entry(member)?;
+        entry.checks.get(id).map(Deref::deref).filter(|check| self.shows_check(entry, check))
     }
 
     pub(in crate::daemon) fn node_indexes(&self, member: &str) -> Indexes {
@@ -131,12 +134,34 @@ impl Directory {
 
     /// The stored events, in arrival order.
     pub fn events(&self) -> impl Iterator<Item = &Event> {
-        self.events.iter().map(|known| &known.event)
+        self.events.iter().map(|known| &known.event).filter(|event| self.shows_event(event))
     }
 
     /// The events whose filters match this member.
     pub fn own_events(&self) -> impl Iterator<Item = &Event> {
-        self.events.iter().filter(|known| known.matches_own).map(|known| &known.event)
+        let own = self.events.iter().filter(|known| known.matches_own);
+        own.map(|known| &known.event).filter(|event| self.shows_event(event))
+    }
+
+    fn visible_entries(&self) -> impl Iterator<Item = &Entry> {
+        let visible = self.entries.iter().filter(|(name, _)| self.rights.reads(Resource::Node, name));
+        visible.map(|(_, entry)| &**entry)
+    }
+
+    fn visible_entry(&self, name: &str) -> Option<&Entry> {
+        self.entries.get(name).filter(|_| self.rights.reads(Resource::Node, name)).map(Deref::deref)
+    }
+
+    fn shows(&self, instance: &Instance<'_>) -> bool {
+        self.rights.reads(Resource::Service, &instance.service.name)
+    }
+
+    fn shows_check(&self, entry: &Entry, check: &Check) -> bool {
+        self.rights.reads_check(check, || Some(&entry.services.get(&check.service)?.name))
+    }
+
+    fn shows_event(&self, event: &Event) -> bool {
+        self.rights.reads(Resource::Event, &event.name)
     }
 }
 

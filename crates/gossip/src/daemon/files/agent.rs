@@ -6,11 +6,12 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use super::unsupported;
 use crate::daemon::settings::check_member_name;
 use crate::daemon::{Key, check_overlay_name};
 
@@ -26,19 +27,22 @@ pub(crate) struct AgentSettings {
     pub(crate) verbose: Option<u8>,
     pub(crate) join: Vec<String>,
     pub(crate) key: Option<Key>,
-    pub(crate) remote_scripts: bool,
+    pub(crate) remote_scripts: Option<bool>,
+    local_scripts: Option<bool>,
     pub(crate) is_server: bool,
     pub(crate) leave_on_terminate: Option<bool>,
     /// The size of the Raft group, from `bootstrap_expect` or `bootstrap`.
     pub(crate) voters: Option<u8>,
-    /// Addresses by the name of their setting. No list is empty.
-    addresses: SortedMap<String, Vec<IpAddr>>,
+    /// Addresses by the name of their setting. No list is empty. `None` is a template or a Unix socket.
+    addresses: SortedMap<String, Option<Vec<IpAddr>>>,
     /// Ports by the name of their setting. `None` disables a port.
     ports: SortedMap<String, Option<u16>>,
     /// `cert_file`, `key_file` and `ca_file`, by the name of their setting.
     tls_files: SortedMap<String, PathBuf>,
     /// The values of the settings that take effect only at startup, as they were written.
     written: SortedMap<String, Vec<Value>>,
+    /// The names of the restrictions, which a reload applies.
+    reloadable: SortedSet<String>,
 }
 
 /// Why a setting has no effect.
@@ -52,23 +56,21 @@ pub(super) enum NotApplied {
 
 /// The largest Raft group. The names of its members have to fit into Raft's persistent state.
 pub(crate) const VOTERS_MAX: u8 = 7;
+const NO_TEMPLATES: &str = "templates and Unix sockets are not supported";
 /// The nested objects whose fields are treated as separate settings, such as `ports.http`.
-pub(super) const GROUPS: [&str; 5] = ["ports", "addresses", "tls", "tls.defaults", "tls.https"];
-/// The important settings. A misspelling of one of these names is an error instead of a warning.
-const GUARDED: [&str; 13] = [
-    "service",
-    "services",
-    "check",
-    "checks",
-    "node_name",
-    "node_meta",
-    "datacenter",
-    "retry_join",
-    "encrypt",
-    "bind_addr",
-    "client_addr",
-    "advertise_addr",
+pub(super) const GROUPS: [&str; 12] = [
     "ports",
+    "addresses",
+    "tls",
+    "tls.defaults",
+    "tls.https",
+    "tls.internal_rpc",
+    "acl",
+    "acl.tokens",
+    "http_config",
+    "ui_config",
+    "auto_config",
+    "audit",
 ];
 
 impl AgentSettings {
@@ -81,14 +83,23 @@ impl AgentSettings {
         result
     }
 
-    /// The first address of the first of these settings that is present.
-    pub(crate) fn address(&self, names: &[&str]) -> Option<IpAddr> {
-        self.addresses(names).map(|addresses| addresses[0])
+    pub(super) fn note_reloadable(&mut self, name: &str) {
+        self.reloadable.insert(name.to_owned());
     }
 
-    /// The addresses of the first of these settings that is present.
-    pub(crate) fn addresses(&self, names: &[&str]) -> Option<&[IpAddr]> {
-        names.iter().find_map(|name| self.addresses.get(*name)).map(Vec::as_slice)
+    /// The addresses of the first of these settings that is present. A setting that cannot be evaluated is
+    /// an error, because any default could be open to more clients. `flag` would override it.
+    pub(crate) fn addresses(&self, names: &[&str], flag: &str) -> anyhow::Result<Option<&[IpAddr]>> {
+        match names.iter().find_map(|name| self.addresses.get_key_value(*name)) {
+            Some((name, None)) => {
+                anyhow::bail!("{name}: {NO_TEMPLATES}: write an IP address, or pass {flag}")
+            }
+            found => Ok(found.and_then(|(_, addresses)| addresses.as_deref())),
+        }
+    }
+
+    pub(super) fn forbids_local_scripts(&self) -> bool {
+        self.local_scripts.or(self.remote_scripts) == Some(false)
     }
 
     /// The port of a setting such as `ports.http`, or `default` if the setting is absent. `None` if the port
@@ -105,13 +116,14 @@ impl AgentSettings {
 
     /// The names of the settings that are present, apart from `node_meta`.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.written.keys().map(String::as_str)
+        self.written.keys().chain(&self.reloadable).map(String::as_str)
     }
 
-    /// The names of the settings that differ in `other`, apart from `node_meta`.
+    /// The names of the settings that differ in `other`, and that a reload does not apply.
     pub(crate) fn differences<'s>(&'s self, other: &'s Self) -> impl Iterator<Item = &'s str> {
-        let added = other.names().filter(|name| !self.written.contains_key(*name));
-        self.names().filter(|name| self.written.get(*name) != other.written.get(*name)).chain(added)
+        let added = other.written.keys().filter(|name| !self.written.contains_key(*name));
+        let changed = self.written.keys().filter(|name| self.written.get(*name) != other.written.get(*name));
+        changed.chain(added).map(String::as_str)
     }
 
     fn apply(&mut self, name: &str, value: &Value) -> Result<(), NotApplied> {
@@ -137,7 +149,7 @@ impl AgentSettings {
             "log_level" => self.verbose = Some(verbosity(&text()?)?),
             "encrypt" => self.key = text_if_set()?.as_deref().map(key).transpose()?,
             "retry_join" | "start_join" => self.add_contacts(read(value, "a list of strings")?)?,
-            "enable_script_checks" => self.remote_scripts = flag()?,
+            "enable_script_checks" => self.remote_scripts = Some(flag()?),
             "server" => self.is_server = flag()?,
             "leave_on_terminate" => self.leave_on_terminate = Some(flag()?),
             "bootstrap" => self.voters = if flag()? { Some(1) } else { self.voters },
@@ -148,7 +160,7 @@ impl AgentSettings {
                     .filter(|voters| *voters > 0)
                     .or(self.voters);
             }
-            "enable_local_script_checks" if flag()? => {}
+            "enable_local_script_checks" => self.local_scripts = Some(flag()?),
             "bind_addr" | "serf_lan" | "advertise_addr" | "client_addr" | "addresses.http"
             | "addresses.https" | "addresses.dns" => self.set_addresses(name, &text()?)?,
             "ports.http" | "ports.https" | "ports.dns" | "ports.serf_lan" => {
@@ -159,7 +171,7 @@ impl AgentSettings {
             "cert_file" | "key_file" | "ca_file" => {
                 self.tls_files.extend(text_if_set()?.map(|path| (name.to_owned(), path.into())));
             }
-            other => return Err(no_equivalent(other)),
+            other => return Err(unsupported::judge(other, value)),
         }
         Ok(())
     }
@@ -179,8 +191,10 @@ impl AgentSettings {
     fn set_addresses(&mut self, name: &str, text: &str) -> Result<(), NotApplied> {
         self.addresses.remove(name);
         if text.contains("{{") || text.contains("unix://") {
-            let why = "ignored, because templates and Unix sockets are not supported: write an IP address";
-            return Err(NotApplied::Ignored(why.to_owned()));
+            if name != "advertise_addr" {
+                self.addresses.insert(name.to_owned(), None);
+            }
+            return Err(NotApplied::Ignored(format!("ignored, because {NO_TEMPLATES}: write an IP address")));
         }
         let addresses = text.split_whitespace().map(|word| word.trim_matches(['[', ']']).parse());
         let addresses: Vec<IpAddr> =
@@ -189,35 +203,10 @@ impl AgentSettings {
             return Err(invalid("a single IP address"));
         }
         if !addresses.is_empty() {
-            self.addresses.insert(name.to_owned(), addresses);
+            self.addresses.insert(name.to_owned(), Some(addresses));
         }
         Ok(())
     }
-}
-
-fn no_equivalent(name: &str) -> NotApplied {
-    let distance = |known: &&str| strsim::damerau_levenshtein(known, name);
-    if matches!(name, "name" | "id" | "port" | "tags") {
-        return NotApplied::Invalid("unknown; a service's fields belong inside `service`".to_owned());
-    }
-    if let Some(near) = GUARDED.into_iter().min_by_key(distance).filter(|near| distance(near) <= 2) {
-        return NotApplied::Invalid(format!("unknown; do you mean `{near}`?"));
-    }
-    let why = match name {
-        "watches" => "watches are not supported; run `consul watch`, or use --event-handler",
-        "skip_leave_on_interrupt" => "leave_on_terminate applies to SIGINT too",
-        "recursors" => "DNS queries are never forwarded",
-        "ui" | "ui_config" => "the web page is always on",
-        "enable_local_script_checks" => "script checks in files always run",
-        _ if name.starts_with("acl") => {
-            "ACLs are not supported, so anyone who can reach a client port has read access to the catalog, \
-             and every user of this host can read keys and make changes unless you pass --token and \
-             --require-token"
-        }
-        _ if name.starts_with("verify_incoming") => "clients' certificates are not verified; use --token",
-        _ => "ovid has no equivalent",
-    };
-    NotApplied::Ignored(format!("ignored, because {why}"))
 }
 
 /// Parses the setting `encrypt`. Consul also accepts keys of 16 and 24 bytes, which are hashed here to get 32
@@ -239,10 +228,10 @@ fn verbosity(level: &str) -> Result<u8, NotApplied> {
     }
 }
 
-fn read<T: DeserializeOwned>(value: &Value, expected: &str) -> Result<T, NotApplied> {
+pub(super) fn read<T: DeserializeOwned>(value: &Value, expected: &str) -> Result<T, NotApplied> {
     T::deserialize(value).map_err(|_| invalid(expected))
 }
 
-fn invalid(expected: &str) -> NotApplied {
+pub(super) fn invalid(expected: &str) -> NotApplied {
     NotApplied::Invalid(format!("expected {expected}"))
 }

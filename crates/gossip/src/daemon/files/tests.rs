@@ -112,9 +112,9 @@ fn hcl_and_json_give_the_same_definitions() {
 #[test]
 fn whatever_has_no_effect_is_named_in_a_warning() {
     for (hcl, expected) in [
-        ("\nui = true", "a.hcl:2:1: ui: ignored, because the web page is always on"),
+        ("\npid_file = \"a\"", "a.hcl:2:1: pid_file: ignored, because ovid has no equivalent"),
         ("ports { http = 1, grpc = 2 }", "1:19: ports.grpc: ignored"),
-        ("acl { enabled = true }", "acl: ignored, because ACLs"),
+        ("acl { tokens { master = \"t\" } }", "acl.tokens.master: ignored, because acl.enabled is not true"),
         ("watches = [{ type = \"nodes\" }]", "watches: ignored"),
         ("retry_join = [\"provider=aws secret=x\"]", "retry_join: an entry with cloud auto-join"),
         ("bind_addr = \"{{ GetPrivateIP }}\"", "bind_addr: ignored, because templates"),

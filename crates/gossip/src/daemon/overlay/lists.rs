@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::Overlay;
 use crate::daemon::cluster::MemberId;
+use crate::daemon::directory::Directory;
 use crate::daemon::model::{Member, Status};
 
 #[derive(Serialize)]
@@ -22,7 +23,8 @@ pub(in crate::daemon) struct ListedService<'a> {
 }
 
 impl Overlay {
-    pub(in crate::daemon) fn member_list(&self, now: Time) -> Vec<Value> {
+    /// `directory` is the part of this cluster's directory that the client may see.
+    pub(in crate::daemon) fn member_list(&self, now: Time, directory: &Directory) -> Vec<Value> {
         let view = |member: &Member| {
             let known = self.cluster.member(MemberId(member.id));
             json!({
@@ -35,12 +37,12 @@ impl Overlay {
                 "false_alarms": known.map(|known| known.false_alarms),
             })
         };
-        self.directory.members().map(view).collect()
+        directory.members().map(view).collect()
     }
 
-    pub(in crate::daemon) fn service_list(&self) -> Vec<ListedService<'_>> {
-        let names = self.directory.names();
-        let instances = names.flat_map(|name| self.directory.instances_of_name(name));
+    pub(in crate::daemon) fn service_list(directory: &Directory) -> Vec<ListedService<'_>> {
+        let names = directory.names();
+        let instances = names.flat_map(|name| directory.instances_of_name(name));
         let listed = instances.map(|it| ListedService {
             address: it.target(),
             health: it.status(),

@@ -6,9 +6,9 @@ const SIGNS = { passing: "", warning: " ▲", critical: " ✕" };
 
 /** Lists the daemon's current clusters, marking any that have problems. */
 async function showChoices() {
-  const answer = await fetch("ui/overlays", { cache: "no-store" }).catch(() => null);
-  if (!answer?.ok) return;
-  const overlays = await answer.json();
+  const answer = await askDaemon("ui/overlays").catch(() => null);
+  if (!answer) return;
+  const overlays = JSON.parse(answer.text);
   const choice = byId("choice");
   const create = ({ name }) => make("option", { value: name });
   fill(choice, overlays, ({ name }) => name, create, (option, { name, status }) => setText(option, `${name}${SIGNS[status]}`));

@@ -49,9 +49,9 @@ function closeDetail() {
 
 async function loadHistory() {
   const asked = opened;
-  const answer = await fetch(addressOf("ui/member", { name: asked.name }), { cache: "no-store" }).catch(() => null);
-  if (!answer?.ok || opened !== asked) return;
-  const loaded = (await answer.json()).history.reverse();
+  const answer = await askDaemon("ui/member", { parameters: { name: asked.name } }).catch(() => null);
+  if (!answer || opened !== asked) return;
+  const loaded = JSON.parse(answer.text).history.reverse();
   const newer = history.filter((entry) => entry.number > (loaded[0]?.number ?? 0));
   history = [...newer, ...loaded];
   fillLog(byId("history"), history);

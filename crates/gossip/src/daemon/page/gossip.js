@@ -297,6 +297,7 @@ function onKey(event) {
   usedAt = performance.now();
   if (event.ctrlKey || event.metaKey || event.altKey) return;
   if (keysVisit) return moveFocus(event);
+  if (event.target === byId("token")) return;
   const search = byId("search");
   if (event.key === "Escape") {
     if (opened && event.target !== search) closeDetail();
@@ -358,9 +359,14 @@ function start() {
   byId("close").addEventListener("click", closeDetail);
   byId("held").addEventListener("click", release);
   window.addEventListener("hashchange", followAddress);
-  followOverlay((entries) => {
+  const onChange = (entries) => {
     addToHistory(entries);
     draw();
+  };
+  followOverlay(onChange);
+  offerToken(() => {
+    restartOverlay(onChange);
+    followKeysAddress();
   });
   followAddress();
   keepTime();

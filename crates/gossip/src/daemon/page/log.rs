@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use super::super::acl::{Resource, Rights};
 use super::super::model::{Event, MemberState, Status};
 
 /// An entry of the log.
@@ -45,6 +46,9 @@ pub(super) enum Activity {
         service: String,
         status: Status,
         output: String,
+        /// Whether the check belongs to a service, even one whose name is not known yet.
+        #[serde(skip)]
+        has_service: bool,
     },
     Event {
         name: String,
@@ -64,6 +68,29 @@ pub(super) struct Log<const MAX: usize = 100> {
 
 /// The maximum length of a check output or event payload in an entry, in characters.
 const TEXT_CHARS_MAX: usize = 400;
+
+impl Entry {
+    fn is_readable(&self, rights: &Rights) -> bool {
+        rights.reads(Resource::Node, &self.member)
+            && match &self.what {
+                Activity::Check { has_service: true, service, .. } if service.is_empty() => {
+                    rights.are_unlimited()
+                }
+                Activity::Registered { service }
+                | Activity::Deregistered { service }
+                | Activity::Check { has_service: true, service, .. } => {
+                    rights.reads(Resource::Service, service)
+                }
+                Activity::Event { name, .. } => rights.reads(Resource::Event, name),
+                Activity::Joined
+                | Activity::State { .. }
+                | Activity::Restarted
+                | Activity::Moved { .. }
+                | Activity::Forgotten
+                | Activity::Check { .. } => true,
+            }
+    }
+}
 
 impl Activity {
     pub(super) fn event(event: &Event) -> Self {
@@ -88,12 +115,13 @@ impl<const MAX: usize> Log<MAX> {
         entries.push_back(entry);
     }
 
-    /// The entries numbered above `number`, in order.
-    pub(super) fn after(&self, number: u64) -> Vec<&Entry> {
+    /// The readable entries numbered above `number`, in order.
+    pub(super) fn after(&self, number: u64, rights: &Rights) -> Vec<&Entry> {
         let newer = |entries: &VecDeque<Arc<Entry>>| entries.partition_point(|entry| entry.number <= number);
         let events = self.events.range(newer(&self.events)..);
         let mut all: Vec<&Entry> =
             self.changes.range(newer(&self.changes)..).chain(events).map(AsRef::as_ref).collect();
+        all.retain(|entry| entry.is_readable(rights));
         all.sort_by_key(|entry| entry.number);
         all
     }

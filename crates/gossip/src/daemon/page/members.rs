@@ -8,6 +8,7 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use serde::Serialize;
 
+use super::super::acl::{Resource, Rights};
 use super::super::coordinate::Coordinate;
 use super::super::model::{Check, Member, MemberState, Service};
 use super::log::{Activity, Log, shorten};
@@ -153,6 +154,7 @@ impl MemberRecord {
             service: service.map_or_else(String::new, |service| service.name.clone()),
             status: check.status,
             output: check.output.clone(),
+            has_service: !check.service.is_empty(),
         });
         self.checks.insert(id.to_owned(), (check, since));
         Ok(what)
@@ -172,9 +174,9 @@ impl MemberRecord {
         !is_close
     }
 
-    /// The member's JSON form, or `None` if the member itself is not known yet.
-    pub(super) fn view(&self) -> Option<MemberView<'_>> {
-        let member = self.member.as_ref()?;
+    /// The member's JSON form, or `None` if the member itself is not known yet or not readable.
+    pub(super) fn view(&self, rights: &Rights) -> Option<MemberView<'_>> {
+        let member = self.member.as_ref().filter(|member| rights.reads(Resource::Node, &member.name))?;
         Some(MemberView {
             name: &member.name,
             state: member.state,
@@ -183,10 +185,13 @@ impl MemberRecord {
             address: member.address,
             tags: &member.tags,
             distance_us: self.distance.and_then(|distance| u64::try_from(distance.as_micros()).ok()),
-            services: self.services.values().collect(),
+            services: self.services.values().filter(|it| rights.reads(Resource::Service, &it.name)).collect(),
             checks: self
                 .checks
                 .values()
+                .filter(|(check, _)| {
+                    rights.reads_check(check, || Some(&self.services.get(&check.service)?.name))
+                })
                 .map(|(check, since)| CheckView { check, since_ms: ms(*since) })
                 .collect(),
         })

@@ -5,6 +5,7 @@
 const LOG_MAX = 100;
 /** The delay before retrying a failed state load. */
 const RELOAD_MS = 2000;
+const ACCESS_PERIOD_MS = 1000;
 const LOAD_MS_MAX = 30_000;
 
 /** The title of each kind of problem that the daemon reports about itself. */
@@ -29,6 +30,8 @@ const overlay = { run: null, number: 0, members: new Map(), log: [], problems: [
 let sorted = [];
 /** Identifies the daemon's current run. It is needed because change numbers restart from 0 in each run. */
 let runOfDaemon = null;
+/** The event stream that has greeted this page last. */
+let stream = null;
 /** Buffers the changes that arrive while the state is loading. Null at other times. */
 let waiting = null;
 /** The daemon's clock minus the page's clock. */
@@ -36,11 +39,15 @@ let clockOffset = -Infinity;
 
 /** Loads the state and follows its changes. Calls `onChange` with the new log entries after each update. */
 function followOverlay(onChange) {
-  follow(addressOf("ui/events"), "this daemon", {
-    hello(hello) {
+  // An event stream can send no header, and does not reveal why it was refused.
+  setInterval(() => stream?.readyState !== EventSource.OPEN && checkAccess(), ACCESS_PERIOD_MS);
+  follow(() => addressOf("ui/events", token ? { token } : {}), "this daemon", {
+    hello(hello, { target }) {
       setClock(hello.now_ms);
-      runOfDaemon = hello.run;
-      if (hello.run !== overlay.run || hello.number !== overlay.number) load(onChange);
+      [runOfDaemon, stream] = [hello.run, target];
+      showRefusals({ cluster: null });
+      // With the same number, the state can still differ if the token's rights have changed.
+      load(onChange);
     },
     changes(changes) {
       setClock(changes.now_ms);
@@ -50,6 +57,18 @@ function followOverlay(onChange) {
     },
     beat: (beat) => setClock(beat.now_ms),
   });
+}
+
+async function checkAccess() {
+  const error = await askDaemon("api/members", { signal: AbortSignal.timeout(LOAD_MS_MAX) }).then(() => null, (it) => it);
+  if (stream?.readyState !== EventSource.OPEN) showRefusals({ cluster: error?.status === 403 ? error : null });
+}
+
+/** Switches to a new token. `follow` notices the silence of the closed stream, and opens another. */
+function restartOverlay(onChange) {
+  if (!stream) return;
+  stream.close();
+  load(onChange);
 }
 
 /** The URL of a daemon endpoint for the selected cluster. */
@@ -62,21 +81,21 @@ async function load(onChange) {
   if (waiting) return;
   waiting = [];
   try {
-    const answer = await fetch(addressOf("ui/state"), { cache: "no-store", signal: AbortSignal.timeout(LOAD_MS_MAX) });
-    if (!answer.ok) throw new Error(`status ${answer.status}`);
-    const { members, log, now_ms, ...rest } = await answer.json();
+    const answer = await askDaemon("ui/state", { signal: AbortSignal.timeout(LOAD_MS_MAX) });
+    const { members, log, now_ms, ...rest } = JSON.parse(answer.text);
     setClock(now_ms);
     Object.assign(overlay, rest, { members: new Map(), log: log.reverse() });
     members.forEach(remember);
     waiting.forEach(apply);
     waiting = null;
     sort();
+    showRefusals();
     onChange([]);
-    if (overlay.run !== runOfDaemon) load(onChange);
+    if (stream.readyState === EventSource.OPEN && overlay.run !== runOfDaemon) load(onChange);
   } catch (error) {
     console.warn(`Cannot load the cluster state: ${error}`);
     waiting = null;
-    setTimeout(load, RELOAD_MS, onChange);
+    if (error.status !== 403) setTimeout(load, RELOAD_MS, onChange);
   }
 }
 

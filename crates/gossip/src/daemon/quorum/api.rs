@@ -3,7 +3,9 @@
 
 mod catalog;
 mod keys;
+mod permissions;
 mod sessions;
+mod sieve;
 mod voters;
 
 use std::time::Duration;
@@ -16,21 +18,36 @@ use ovid_service::consul_kv::{self, ReadOptions, error, with_index};
 use ovid_service::message::{Needs, Response};
 use serde_json::Value;
 
+pub(super) use self::permissions::Requester;
+pub(in crate::daemon) use self::sieve::Sieve;
 pub(super) use self::voters::PendingChange;
 use super::packet::{Change, json_of};
 use super::store::{Command, Query, Read, Store};
 use super::{Caller, Quorum, Reply};
+use crate::daemon::acl::Rights;
 use crate::daemon::consul::indenter::Indenter;
 use crate::daemon::consul::{self, NO_VOTERS, fields::FieldError};
-use crate::daemon::long_responses::LongResponse;
+use crate::daemon::long_responses::{Body, LongResponse};
 use crate::daemon::overlay::Overlay;
 
 /// A parsed HTTP request.
 enum Call {
     Respond(HttpResponse),
     Command(Command),
-    Read { read: Read, options: ReadOptions, is_raw: bool },
-    Query { query: Query, is_stale: bool },
+    /// A command whose permission depends on the result of a read.
+    Guarded {
+        read: Read,
+        command: Command,
+    },
+    Read {
+        read: Read,
+        options: ReadOptions,
+        is_raw: bool,
+    },
+    Query {
+        query: Query,
+        is_stale: bool,
+    },
     Change(Change),
 }
 
@@ -45,6 +62,11 @@ pub(super) enum Continuation {
         read: Read,
         is_stale: bool,
         is_raw: bool,
+        is_pretty: bool,
+    },
+    /// Submits the command of a [`Call::Guarded`], if the client may.
+    Authorize {
+        command: Box<Command>,
         is_pretty: bool,
     },
     /// Fetches the external nodes, so that the client can read its own write from the catalog.
@@ -74,18 +96,22 @@ impl Quorum {
         &mut self,
         now: Time,
         exchange: Exchange,
-        request: &HttpRequest,
+        (request, rights): (&HttpRequest, &Rights),
         overlay: &Overlay,
         out: &mut Outbox<NoMessage>,
     ) {
         if self.has_incomplete_nodes() && matches!(request.segments()[..], ["v1", "session", "create"]) {
-            self.held.insert(exchange, request.clone());
+            self.held.insert(exchange, (request.clone(), rights.clone()));
             return;
         }
-        let started =
+        let mut call =
             if self.has_voters() { self.parse(request, overlay) } else { Err(error(501, NO_VOTERS)) };
+        let mut requester = request.user.clone().map(|token| Box::new(Requester::new(token, rights.clone())));
+        if let Some(requester) = &mut requester {
+            call = call.and_then(|call| requester.authorize(call));
+        }
         let is_pretty = request.param("pretty").is_some();
-        if let Err(response) = started.and_then(|call| self.start(now, exchange, call, is_pretty)) {
+        if let Err(response) = call.and_then(|call| self.start(now, (exchange, requester), call, is_pretty)) {
             out.respond(exchange, response);
         }
     }
@@ -124,7 +150,7 @@ impl Quorum {
     fn start(
         &mut self,
         now: Time,
-        exchange: Exchange,
+        (exchange, requester): (Exchange, Option<Box<Requester>>),
         call: Call,
         is_pretty: bool,
     ) -> Result<(), HttpResponse> {
@@ -150,6 +176,11 @@ impl Quorum {
                     respond
                 }
             }
+            Call::Guarded { read, command } => {
+                self.admit(now, false, "; nothing was changed")?;
+                self.query(now, caller, &Query::Read { read, after: 0 }, false, Duration::ZERO);
+                Continuation::Authorize { command: Box::new(command), is_pretty }
+            }
             Call::Query { query, is_stale } => {
                 self.admit(now, is_stale, "")?;
                 self.query(now, caller, &query, is_stale, Duration::ZERO);
@@ -172,7 +203,7 @@ impl Quorum {
                 }
             }
         };
-        self.pending.insert(exchange, then);
+        self.pending.insert(exchange, (then, requester));
         Ok(())
     }
 
@@ -190,7 +221,7 @@ impl Quorum {
         reply: Result<Reply, &Response>,
         out: &mut Outbox<NoMessage>,
     ) {
-        let Some(then) = self.pending.remove(&exchange) else { return };
+        let Some((then, requester)) = self.pending.remove(&exchange) else { return };
         let (read, is_stale, then) = match (then, reply) {
             (Continuation::ShowNodes, reply) => {
                 // Ignore a failed read of the nodes. The change is already committed, and the long poll will
@@ -199,6 +230,17 @@ impl Quorum {
                 return self.node_updates.acknowledge(exchange, out);
             }
             (_, Err(response)) => return out.respond(exchange, failure(response)),
+            (Continuation::Authorize { command, is_pretty }, Ok(reply)) => {
+                let requester = requester.expect("only a requester's commands are guarded");
+                let allowed = requester.authorize_command(&command, &reply);
+                let call = Call::Command(*command);
+                if let Err(response) =
+                    allowed.and_then(|()| self.start(now, (exchange, None), call, is_pretty))
+                {
+                    out.respond(exchange, response);
+                }
+                return;
+            }
             (Continuation::FetchNodes, Ok(reply)) if reply.status == 200 => {
                 (Read::Nodes, false, Continuation::ShowNodes)
             }
@@ -216,20 +258,21 @@ impl Quorum {
                 Ok(reply),
             ) => {
                 let is_json = !is_raw && !matches!(reply.body.first(), Some(b'n' | b'"'));
+                let indenter = (is_pretty && is_json).then(Indenter::default);
+                let body = requester.and_then(|requester| requester.into_sieve(&reply)).map(Body::Sieve);
                 let response = self.response(now, reply, is_raw);
-                if is_pretty && is_json {
-                    let (exchanges, indenter) = (vec![exchange], Some(Indenter::default()));
-                    return self.to_indent.push(LongResponse {
-                        exchanges,
+                if body.is_some() || indenter.is_some() {
+                    return self.to_finish.push(LongResponse {
+                        exchanges: vec![exchange],
                         response,
-                        listing: None,
+                        body,
                         indenter,
                     });
                 }
                 return out.respond(exchange, response);
             }
         };
-        self.pending.insert(exchange, then);
+        self.pending.insert(exchange, (then, requester));
         self.query(now, Caller::Http(exchange), &Query::Read { read, after: 0 }, is_stale, Duration::ZERO);
     }
 

@@ -13,6 +13,7 @@ use ovid_agent::health::{Problem, ProblemKind};
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
+use super::super::acl::Enforcement;
 use super::packet::{Seat, Status};
 
 pub(super) struct Group {
@@ -37,6 +38,9 @@ pub(in crate::daemon) struct Advert {
     pub(in crate::daemon) voters: usize,
     /// Whether the candidate has a log, or has ever seen a formed group with a leader.
     pub(in crate::daemon) has_log: bool,
+    /// Daemons whose ACLs are less strict serve no clients.
+    #[serde(default)]
+    pub(in crate::daemon) acl: Enforcement,
 }
 
 pub(super) struct Candidate {

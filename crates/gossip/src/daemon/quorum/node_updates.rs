@@ -136,7 +136,7 @@ impl Update {
 /// Removes a punctuation mark and a value from the start of `json`. Returns the value and its text.
 ///
 /// `RawValue` is not used, because its Cargo feature changes how every service parses a `Value`.
-fn take_value<T: DeserializeOwned>(json: &mut Bytes) -> serde_json::Result<(T, Bytes)> {
+pub(super) fn take_value<T: DeserializeOwned>(json: &mut Bytes) -> serde_json::Result<(T, Bytes)> {
     let mut values = serde_json::Deserializer::from_slice(json.get(1..).unwrap_or_default()).into_iter();
     let value = values.next().ok_or_else(|| serde_json::Error::custom("the list ends early"))??;
     let end = 1 + values.byte_offset();

@@ -40,6 +40,7 @@ use self::jobs::Job;
 use self::keys::Stored;
 pub(super) use self::keys::{Op, Verb, check_entry};
 use self::listing::Listing;
+pub(super) use self::listing::folder_of;
 pub(crate) use self::nodes::Node;
 pub(super) use self::nodes::Registration;
 pub(super) use self::sessions::{Lease, Leases, Session};

@@ -20,10 +20,13 @@ fn voter(log: u64, term: u64, leads: bool) -> Status {
 
 /// Builds the group as the first candidate in `all` sees it. A candidate without a status is down.
 fn group(size: usize, all: &[(&str, Option<Status>)]) -> Group {
-    let mut group = Quorum::new(all[0].0, Some(size), Key::new([0; 32])).group;
+    let mut group = Quorum::new(all[0].0, Some(size), Key::new([0; 32]), Enforcement::Off).group;
     for (link, (name, status)) in (LOCAL..).zip(all) {
-        let advert =
-            Advert { voters: size, has_log: status.as_ref().is_none_or(|status| status.log.is_some()) };
+        let advert = Advert {
+            voters: size,
+            acl: Enforcement::Off,
+            has_log: status.as_ref().is_none_or(|status| status.log.is_some()),
+        };
         let candidate = Candidate { advert, address: ([10, 0, 0, 1], 1).into(), is_alive: status.is_some() };
         group.candidates.insert((*name).to_owned(), candidate);
         group.peers.insert(link, ((*name).to_owned(), status.clone()));
@@ -167,7 +170,7 @@ fn a_new_session_on_the_leader_itself_gets_no_grace() {
 
 #[test]
 fn a_long_response_is_joined_around_short_ones_and_dropped_if_a_part_is_lost() {
-    let mut quorum = Quorum::new("a", None, Key::new([0; 32]));
+    let mut quorum = Quorum::new("a", None, Key::new([0; 32]), Enforcement::Off);
     let parts = [(0, 6, "ab"), (0, 1, "x"), (2, 6, "cd"), (4, 6, "ef"), (0, 6, "gh"), (4, 6, "kl")];
     let joined = parts
         .into_iter()

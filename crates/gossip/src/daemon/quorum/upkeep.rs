@@ -164,7 +164,7 @@ impl Quorum {
                 .group
                 .statuses()
                 .any(|(link, _, status)| status.is_ready || link == LOCAL && status.log.is_some());
-            overlay.advertise(now, voters, has_log);
+            overlay.advertise(now, Advert { voters, has_log, acl: self.enforcement });
         }
         let candidate = |(name, advert): (&String, &Advert)| {
             let member = overlay.directory.member(name)?;

@@ -117,7 +117,7 @@ fn a_gossiperl_overlay_has_events_and_member_states_but_no_services() {
         ("/api/join/10.0.0.9:1?overlay=old", 400),
         ("/api/join/10.0.0.9?overlay=old", 204),
     ] {
-        let request = HttpRequest::new("POST", target).with_body("v42");
+        let request = HttpRequest::new("POST", target).by_owner().with_body("v42");
         assert_eq!(ask(&mut world, Peer(0), request).0, status, "{target}");
     }
     let register =

@@ -85,7 +85,9 @@ impl Network {
     }
 
     fn ask(&mut self, number: u32, method: &str, target: &str) -> HttpResponse {
-        self.0.fetch(Peer(number), HTTP_PORT, HttpRequest::new(method, target)).expect("a response")
+        self.0
+            .fetch(Peer(number), HTTP_PORT, HttpRequest::new(method, target).by_owner())
+            .expect("a response")
     }
 
     fn get(&mut self, number: u32, target: &str) -> Value {

@@ -111,8 +111,7 @@ impl Listing {
             Part::Names { view, prefix_bytes, separator } => {
                 let mut folder = None;
                 let has_more = view.step(&store.keys, |key, _| {
-                    let found = key[*prefix_bytes..].find(&**separator).filter(|_| !separator.is_empty());
-                    folder = found.map(|at| key[..*prefix_bytes + at + separator.len()].to_owned());
+                    folder = folder_of(key, *prefix_bytes, separator).map(str::to_owned);
                     json.item(folder.as_ref().unwrap_or(key));
                 });
                 let Some(folder) = folder else { return has_more };
@@ -168,6 +167,16 @@ impl Json {
     fn value(&mut self, value: &impl Serialize) {
         serde_json::to_writer(&mut self.0, value).expect("texts and numbers");
     }
+}
+
+/// The key up to and including the first separator after the prefix, if it has one.
+pub(in crate::daemon::quorum) fn folder_of<'k>(
+    key: &'k str,
+    prefix_bytes: usize,
+    separator: &str,
+) -> Option<&'k str> {
+    let at = key[prefix_bytes..].find(separator).filter(|_| !separator.is_empty())?;
+    Some(&key[..prefix_bytes + at + separator.len()])
 }
 
 /// The start of a reply's body, and the parts that follow.

@@ -4,6 +4,7 @@ use ovid_agent::wire::{Pieces, StreamCutter};
 use ovid_agent::{Opening, Why};
 
 use super::*;
+use crate::daemon::Restrictions;
 use crate::daemon::files::ServiceFiles;
 use crate::daemon::reload::Loaded;
 use crate::daemon::spec::HostSpec;
@@ -39,9 +40,10 @@ impl Host {
     fn reload(&mut self, host: Result<HostSpec, String>) -> (u16, String) {
         let exchange = self.send(&HttpRequest::new("PUT", "/v1/agent/reload"));
         assert!(!self.responses.contains_key(&exchange), "the files have not been read yet");
+        let files = host.map(|host| (host, Restrictions::default()));
         let line = format!(
             "{}\n",
-            json!(Loaded { request: self.last_line.parse().expect("a number"), host, warnings: Vec::new() })
+            json!(Loaded { request: self.last_line.parse().expect("a number"), files, warnings: Vec::new() })
         );
         let mut cutter = StreamCutter::new(Framing::Lines { line_bytes_max: line.len() });
         let Ok(Some(Pieces::Lines(lines))) = cutter.cut(&mut line.as_bytes()) else { panic!("no line") };
@@ -68,7 +70,7 @@ impl Host {
     }
 
     fn change_tags(&mut self, changes: &Value) {
-        self.ask(&HttpRequest::new("POST", "/api/tags").with_json(changes));
+        self.ask(&HttpRequest::new("POST", "/api/tags").by_owner().with_json(changes));
     }
 }
 
@@ -134,7 +136,7 @@ fn a_changed_tag_holds_until_its_configuration_changes() {
     assert_eq!(host.stored("tag/"), 0);
     let many: Value = (0..300).map(|number| (number.to_string(), "x")).collect();
     for invalid in [json!({ "": "x" }), json!({ "a": "x\ny" }), many] {
-        let exchange = host.send(&HttpRequest::new("POST", "/api/tags").with_json(&invalid));
+        let exchange = host.send(&HttpRequest::new("POST", "/api/tags").by_owner().with_json(&invalid));
         assert_eq!(host.responses[&exchange].status, 400);
     }
 }

@@ -29,7 +29,7 @@ impl Site {
     }
 
     fn ask(&mut self, host: u32, method: &str, target: &str, body: &str) -> (u16, String) {
-        let request = HttpRequest::new(method, target).with_body(body.to_owned());
+        let request = HttpRequest::new(method, target).by_owner().with_body(body.to_owned());
         let response = self.world.fetch(Peer(host), HTTP, request).unwrap();
         (response.status, String::from_utf8_lossy(&response.body).into_owned())
     }

@@ -1,0 +1,193 @@
+//! Decides whether an HTTP request is served. A request has to pass each of these checks:
+//!
+//! 1. Consul's `http_config`: the blocked endpoints, and the networks that may write.
+//! 2. The daemon's `--token`, for changes and keys beyond loopback.
+//! 3. For an administrative route, the daemon's owner or a credential.
+//! 4. The [ACLs](super::acl). [`routes`] has the right that each route needs. Lists are filtered instead, by
+//!    [`Directory::seen_with`](super::directory::Directory::seen_with), the page and the quorum.
+//!
+//! **Invariant.** A request that waits carries its token's id in `user`, and gets the rights that the token
+//! has when it is answered. A reload that revokes a token therefore also ends its blocking queries.
+
+mod network;
+mod routes;
+
+use std::borrow::Cow;
+
+use ovid_agent::{HttpRequest, HttpResponse, NoMessage, Outbox, PortId};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::network::Network;
+use self::routes::Audience;
+pub(super) use self::routes::authorize_registration;
+use super::acl::{self, Acl, Enforcement, Level, Resource, Rights, Tokens};
+use super::requests::Addressee;
+use super::{Gossip, HTTP, quorum, refused};
+
+/// The restrictions in Consul's files. A reload replaces them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restrictions {
+    pub(crate) acl: Option<Acl>,
+    /// The prefixes of the paths that nobody may use.
+    pub(crate) blocked: Vec<String>,
+    /// The networks from which requests other than `GET` may come. Empty for all.
+    pub(crate) writers: Vec<Network>,
+    pub(crate) hides_page: bool,
+}
+
+impl Restrictions {
+    pub(crate) fn denies_by_default(&self) -> bool {
+        self.acl.as_ref().is_some_and(|acl| acl.denies)
+    }
+
+    /// Applies the restrictions that do not depend on a token.
+    pub(super) fn screen(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+        if !self.blocked.is_empty() {
+            let paths = routes::consul_paths(request);
+            let is_blocked = |prefix: &&String| paths.iter().any(|path| path.starts_with(*prefix));
+            if let Some(prefix) = self.blocked.iter().find(is_blocked) {
+                return Err(refused(403, format!("http_config.block_endpoints blocks {prefix}")));
+            }
+        }
+        let is_writer = |network: &Network| request.peer.is_some_and(|peer| network.contains(peer.ip()));
+        if !self.writers.is_empty() && request.method != "GET" && !self.writers.iter().any(is_writer) {
+            return Err(refused(403, "http_config.allow_write_http_from does not include your address"));
+        }
+        if self.hides_page && request.path == "/" {
+            return Err(refused(404, "the web page is turned off by the setting ui or ui_config.enabled"));
+        }
+        Ok(())
+    }
+}
+
+impl Gossip {
+    /// Checks the client's credentials. Returns its rights, and the request with its token's id.
+    pub(super) fn admit<'r>(
+        &self,
+        port: PortId,
+        request: &'r HttpRequest,
+        path: &[&str],
+    ) -> Result<(Cow<'r, HttpRequest>, Rights), HttpResponse> {
+        let is_change = request.method != "GET";
+        if (is_change || quorum::is_route(path)) && !self.may_change(port, request) {
+            let what = if is_change { "changes" } else { "keys" };
+            let why =
+                format!("{what} require this daemon's token: send the header Authorization: Bearer TOKEN");
+            return Err(refused(403, why));
+        }
+        if routes::audience(request, path) == Audience::Owner && !self.may_administer(request, path) {
+            let why = "this command is only for the daemon's user and root, over loopback: run it as one of \
+                       them, or start the daemon with --token and pass that token";
+            return Err(refused(403, why));
+        }
+        if !self.tokens.are_checked() {
+            return Ok((Cow::Borrowed(request), Rights::default()));
+        }
+        let user = Some(self.tokens.identify(secrets(request).next().as_deref()));
+        let request = HttpRequest { user, ..request.clone() };
+        let rights = self.authorize(&request)?;
+        Ok((Cow::Owned(request), rights))
+    }
+
+    /// Applies the ACLs to a request that [`Self::admit`] has returned.
+    pub(super) fn authorize(&self, request: &HttpRequest) -> Result<Rights, HttpResponse> {
+        if !self.tokens.are_checked() {
+            return Ok(Rights::default());
+        }
+        let id = request.user.as_deref().ok_or_else(acl::began_without_acls)?;
+        let rights = match routes::audience(request, &request.segments()) {
+            Audience::Anyone => return Ok(self.tokens.rights(id).unwrap_or_else(|_| Rights::none())),
+            Audience::Clients => self.tokens.rights(id)?,
+            Audience::Owner if matches!(&*request.path, "/api/backup" | "/api/restore") => {
+                self.tokens.rights(id)?
+            }
+            // An operator needs these routes to notice a lockout, and to end it.
+            Audience::Operators | Audience::Owner => self.tokens.rights_despite_lockout(id)?,
+        };
+        let directory = match self.overlay_of(request) {
+            Ok(Addressee::Own(index)) => Some(&self.overlays[index].directory),
+            // The lists of such a cluster, which has only members and events, are not filtered.
+            Ok(Addressee::Gossiperl(_)) => {
+                rights.require_all(Resource::Node, "", Level::Read)?;
+                rights.require_all(Resource::Event, "", Level::Read)?;
+                None
+            }
+            Err(_) => None,
+        };
+        routes::authorize(&rights, request, &self.settings.name, directory)?;
+        Ok(rights)
+    }
+
+    /// Puts reloaded restrictions into effect.
+    pub(super) fn restrict(&mut self, restrictions: Restrictions, out: &mut Outbox<NoMessage>) {
+        let former = std::mem::replace(&mut self.settings.restrictions, restrictions);
+        if former.acl != self.settings.restrictions.acl {
+            self.tokens = Tokens::new(self.settings.restrictions.acl.as_ref(), self.settings.token.as_ref());
+            self.quorum.enforcement = self.tokens.enforcement;
+            self.tokens.lockout = self.lockout();
+            self.reauthorize(out);
+        }
+    }
+
+    /// Begins or ends a lockout when the voters' ACLs have changed.
+    pub(super) fn follow_voters(&mut self, out: &mut Outbox<NoMessage>) {
+        let lockout = self.lockout();
+        if lockout != self.tokens.lockout {
+            self.tokens.lockout = lockout;
+            self.reauthorize(out);
+        }
+    }
+
+    fn lockout(&self) -> Option<String> {
+        let mut voters = self.overlays.first()?.adverts.iter();
+        let (voter, advert) = voters
+            .find(|(name, advert)| advert.acl > self.tokens.enforcement && **name != self.settings.name)?;
+        let policy = if advert.acl == Enforcement::Deny { "deny" } else { "allow" };
+        Some(format!(
+            "this daemon serves no client, because the voter {voter} has ACLs with the default policy \
+             {policy} and this daemon does not: copy the voter's acl settings, policies and tokens, and reload"
+        ))
+    }
+
+    /// Applies changed tokens to the clients that are waiting. Browsers open their streams again.
+    fn reauthorize(&mut self, out: &mut Outbox<NoMessage>) {
+        self.quorum.reauthorize(&self.tokens, out);
+        self.overlays.iter_mut().for_each(|overlay| overlay.page.end_streams(out));
+        if let Some(bridge) = &mut self.bridge {
+            bridge.end_streams(out);
+        }
+    }
+
+    /// Whether a request may change state or read keys, as far as `--token` is concerned. A request to a
+    /// loopback address may, unless `require_token` is set. Any other needs this token or one of the ACLs.
+    fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
+        let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize).map(|(at, _)| at);
+        (!self.settings.require_token && at.is_some_and(|at| at.ip().is_loopback()))
+            || (self.settings.token.is_none() && self.tokens.enforcement == Enforcement::Deny)
+            || self.has_own_token(request)
+            || secrets(request).next().is_some_and(|secret| self.tokens.authenticate(&secret).is_some())
+    }
+
+    /// A management token counts as a credential, except for a rotation, which reveals the cluster key.
+    fn may_administer(&self, request: &HttpRequest, path: &[&str]) -> bool {
+        let rights = secrets(request).next().and_then(|secret| self.tokens.authenticate(&secret));
+        let manages = rights.is_some_and(|rights| rights.allows(Resource::Acl, "", Level::Write));
+        request.may_control(None)
+            || self.has_own_token(request)
+            || (manages && path != ["api", "keys", "rotate"])
+    }
+
+    fn has_own_token(&self, request: &HttpRequest) -> bool {
+        self.settings.token.as_ref().is_some_and(|token| secrets(request).any(|given| token.matches(&given)))
+    }
+}
+
+/// The tokens that a request carries, in Consul's order of precedence.
+fn secrets(request: &HttpRequest) -> impl Iterator<Item = Cow<'_, str>> {
+    let authorization = request.header("authorization").and_then(|value| value.split_once(' '));
+    let bearer = authorization.filter(|(scheme, _)| !scheme.eq_ignore_ascii_case("basic"));
+    let bearer = bearer.map(|(_, token)| token.trim());
+    let headers = [request.header("x-consul-token"), bearer, request.header("x-session-token")];
+    let all = request.param("token").map(Cow::Owned).into_iter();
+    all.chain(headers.into_iter().flatten().map(Cow::Borrowed)).filter(|secret| !secret.is_empty())
+}

@@ -109,6 +109,14 @@ class ResultsFile(WithScores):
         self.assertEqual(self.scores(says(score=2)), (2, 2), self.said)
         self.assertIn("virtual_time", self.report()["tests"][0]["checks"]["finished"])
 
+    def test_it_may_wait_for_long_and_compare_with_its_own_solution(self):
+        script = "#!/bin/sh\n[ $(date +%Y) != 2024 ] || sleep 900\n"
+        script += "cmp source/solution/add.sh submission/add.sh && s=1 || s=0\n"
+        script += """echo "{\\"score\\": $s}" >results/results.json\n"""
+        self.make({**AUTOGRADER, "run_autograder": script, "solution/add.sh": ADD})
+        self.expect_virtual({"add.sh": ADD}, ["correct"])
+        self.assertEqual(self.report()["score"], 1)
+
     def test_the_total_is_the_autograders_whatever_tests_it_names(self):
         self.make(ECHO | solution(tests=[mark("a", 2, 2), mark("a", 3), mark("b", 5, 5)]))
         self.assertEqual(self.listed(), {"a": 2, "a[2]": 3, "b": 5, "(overall)": 0})
@@ -211,7 +219,12 @@ class ExtraCredit(WithScores):
     def test_a_post_processor_has_the_last_word(self):
         capped = "post_processor=lambda it: it.update(score=min(it['score'], 30)), visibility="
         script = EXTRA["run_tests.py"].replace("visibility=", capped)
-        write(self.lab, {"run_tests.py": script, "solution/ring.py": ""})
+        check = "from gradescope_utils.autograder_utils.files import check_submitted_files\n"
+        check += "assert check_submitted_files(['ring.py', 'absent']) == ['absent']\n"
+        write(self.lab, {"run_tests.py": check + script, "solution/ring.py": ""})
+        self.assertEqual(self.scores({"ring.py": ""}, *self.words), (30, 30), self.said)
+        start = "#!/bin/sh\ncd source && python3 run_tests.py >/autograder/results/results.json\n"
+        write(self.lab, {**AUTOGRADER, "lab.json": "{}", "run_autograder": start})
         self.assertEqual(self.scores({"ring.py": ""}, *self.words), (30, 30), self.said)
 
 

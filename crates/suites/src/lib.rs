@@ -83,6 +83,12 @@ impl Suite {
         self.chosen.is_empty() || self.chosen.iter().any(|name| covers(name, test))
     }
 
+    /// Whether its command starts a whole autograder for Gradescope.
+    pub fn is_autograder(&self) -> bool {
+        let mut words = self.command.iter().flat_map(|command| ovid_shell::commands(&command.text)).flatten();
+        words.any(|word| word.name() == gradescope::PROGRAM)
+    }
+
     /// Whether a command is that of one of the `cases`.
     pub fn is_case(&self, command: &Command) -> bool {
         self.parts().iter().any(|part| part.is_case() && part.command.text == command.text)

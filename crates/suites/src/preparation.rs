@@ -60,7 +60,7 @@ impl Suite {
 /// The part for a command whose results are known to be in Gradescope's format.
 fn autograder(suite: &Suite, command: &Command, base: &Path) -> Option<Part> {
     let commands = shell::commands(&command.text);
-    let is_named = commands.iter().flatten().any(|word| word.name() == gradescope::PROGRAM);
+    let is_named = suite.is_autograder();
     let may_print = suite.is_graded && commands.iter().any(|words| runner::has_post_processor(words, base));
     let paths = match &suite.results {
         Some(path) if path.extension().is_some_and(|it| it == "json") => vec![path.clone()],

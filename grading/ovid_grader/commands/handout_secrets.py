@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from ovid_grader.lab import suite_names
+from ovid_grader.lab import suite_autograder, suite_names
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.lab_files import HIDDEN, Files
 from ovid_grader.lab.suite_listing import OVERALL, without_parameters
@@ -76,6 +76,10 @@ def _check_knowledge(lab: SystemLab) -> None:
         raise UsageError(
             "an autograder is not meant for students, and may contain answers. To hand it out all the same, "
             'list its files under "files" in lab.json'
+        )
+    if answers := [name for name in lab.files if name.partition("/")[0] in suite_autograder.ANSWERS]:
+        raise UsageError(
+            f"the autograder needs {answers[0]}, which students must not get; hand out other tests"
         )
     is_known = lab.listing is not None and lab.listing.is_complete
     hiding = [name for name, file in sorted(lab.files.items()) if HIDES_TESTS.search(file.data)]

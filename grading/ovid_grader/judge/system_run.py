@@ -221,7 +221,7 @@ class SystemTester(Tester):
 
 def _import_flags(lab: SystemLab, submission: Submission) -> list[str]:
     """Lets `ovid test` tell the lab's Python files from those of the upload, if the suite could import these."""
-    if not lab.is_shared or not any(Path(submission.built).rglob("*.py")):
+    if not lab.is_shared or not (lab.has_decorators() or any(Path(submission.built).rglob("*.py"))):
         return []
     names = [name for name, file in (lab.files | lab.hidden_files).items() if _may_be_python(name, file.data)]
     if lab.has_gradescope_folders():

@@ -39,6 +39,8 @@ METADATA_VALUES = {
     "previous_submissions": [],
 }
 NOTE_ON_METADATA = f"in {METADATA}, every upload is on time and has no earlier ones; use --deadline"
+ANSWERS = ("solution", "reference")
+COMMENT = re.compile(rb"^\s*(?:#|//).*", re.MULTILINE)
 # On Gradescope, an autograder is root, and may run the upload as another user. A sandbox has only one.
 TOOLS = ".ovid-bin"
 CHANGES_USER = re.compile(rb"""\b(?:runuser|sudo|chown|chgrp)\b|(?:^|[\s"'(;])su[ "']""")
@@ -78,6 +80,13 @@ def needs_folders(files: Files) -> bool:
 def reads_metadata(files: Files) -> bool:
     """Whether a suite may read the facts about an upload, and does not bring its own."""
     return METADATA not in files and any(b"submission_metadata" in file.data for file in files.values())
+
+
+def named_answers(files: Files) -> list[str]:
+    """The folders with solutions that an autograder uses itself, for example to compute the expected output."""
+    scripts = [COMMENT.sub(b"", file.data) for name, file in files.items() if _may_run(name, file)]
+    patterns = {name: re.compile(rf"""(?<![\w-]){name}/|source/{name}\b""".encode()) for name in ANSWERS}
+    return [name for name, pattern in patterns.items() if any(map(pattern.search, scripts))]
 
 
 def tools(files: Files) -> Files:

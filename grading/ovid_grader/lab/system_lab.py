@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import fnmatch
-import glob
 import hashlib
 import json
 import os
@@ -24,6 +23,7 @@ from ovid_grader.lab import (
     lab_files,
     lab_images,
     suite_autograder,
+    suite_files,
     suite_names,
     system_outline,
     tables,
@@ -37,7 +37,6 @@ from ovid_master.script import lab_file, labs
 from ovid_master.system.text import plain, printable
 
 FILE = labs.SYSTEM_FILE
-TESTS = "tests"
 # The only test of a lab whose suite has no known names.
 WHOLE = "system"
 KEYS = {
@@ -60,9 +59,6 @@ KEYS_OF_TEST = {"system", "test", "seeds", "crash points", "together", "max"}
 NAME_BYTES_MAX = 200
 # The keys of [test] with other commands than a suite.
 COMMANDS = ("setup", "run", "check", "check-once", "folder")
-# Without "files", the lab brings these and its test files. Other source files could be a solution.
-SUITE_FILE = re.compile(r"build|.*\.toml|conftest\.py|pytest\.ini|go\.(mod|sum)")
-SOURCE = re.compile(r".*\.(py|go|sh|js|ts|rb|java|rs|c|h|cc|cpp|hpp|ini|cfg)|Makefile")
 PYTHON_TESTS = ("test_*.py", "*_test.py", "test.py", "tests.py")
 # If a lab has a test file of one of these kinds, its runner would load the upload's too.
 OTHER_TESTS = (
@@ -297,15 +293,13 @@ def _read(home: Path, lister: Lister) -> SystemLab:
     settings = tables.entries(tables.parse(text, is_toml=False), KEYS, "the lab")
     lab = SystemLab(str(home), str(home), str(home / "solution"), _paths(settings, "programs"))
     lab.settings, lab.sources = settings, _paths(settings, "sources")
-    patterns = _paths(settings, "files") if "files" in settings else _default_files(home, lab.required())
+    patterns = _paths(settings, "files") if "files" in settings else suite_files.default(home, lab.required())
     lab.files = lab_files.read(home, [FILE, *["build"] * (home / "build").is_file(), *patterns])
     lab.hidden_files = lab_files.read(home / HIDDEN, ["*"]) if any(home.glob(f"{HIDDEN}/*")) else {}
     both = [name for name in lab.required() if name in lab.files]
     if both and not lab.has_gradescope_folders():
         raise ValueError(f'{both[0]} is the student\'s work, but the lab would replace it; narrow "files"')
-    if suite_autograder.reads_metadata(lab.files | lab.hidden_files):
-        lab.notes.append(suite_autograder.NOTE_ON_METADATA)
-    lab.notes += [suite_autograder.NOTE_ON_USERS] * bool(lab.tools())
+    _adapt_to_gradescope(lab, home)
     lab.is_shared = _flag(settings, "shared", not lab.outline(FILE, lab.files).has_servers())
     has_suite = any(lab.outline(name, files).has_suite() for name, files in lab.system_versions())
     wants_weights = _flag(settings, "weights", True) and lab.may_give_weights()
@@ -332,6 +326,17 @@ def _read(home: Path, lister: Lister) -> SystemLab:
             f'no test uses the files in {HIDDEN}/; name its tests in "tests" and in "visibility"'
         )
     return lab
+
+
+def _adapt_to_gradescope(lab: SystemLab, home: Path) -> None:
+    """Adds the files that an autograder needs, and says where its surroundings differ from Gradescope's."""
+    for name in suite_autograder.named_answers(lab.files) if lab.has_gradescope_folders() else []:
+        if any(home.glob(f"{name}/*")):
+            lab.files |= {f"{name}/{it}": file for it, file in lab_files.read(home / name, ["*"]).items()}
+            lab.notes.append(f"the autograder uses {name}/, so an upload can read it, as on Gradescope")
+    if suite_autograder.reads_metadata(lab.files | lab.hidden_files):
+        lab.notes.append(suite_autograder.NOTE_ON_METADATA)
+    lab.notes += [suite_autograder.NOTE_ON_USERS] * bool(lab.tools())
 
 
 def _set_tests(lab: SystemLab, listing: Listing | None) -> None:
@@ -422,29 +427,6 @@ def _as_name(test: str) -> str:
         return name
     start = name.replace("/", " ").encode()[:NAME_BYTES_MAX].decode(errors="ignore")
     return f"{start} {hashlib.sha256(test.encode(errors='replace')).hexdigest()[:6]}"
-
-
-def _default_files(home: Path, required: list[str]) -> list[str]:
-    def is_source(path: Path) -> bool:
-        with path.open("rb") as file:
-            return SOURCE.fullmatch(path.name) is not None or file.read(2) == b"#!"
-
-    paths = [path for path in sorted(home.glob("[!.]*")) if path.is_file()]
-    names = [path.name for path in paths if path.name not in (*required, *lab_files.PRIVATE)]
-    own = [name for name in names if SUITE_FILE.fullmatch(name) or suite_names.is_test_file(name)]
-    system = system_outline.read(str(home / FILE), lab_files.File((home / FILE).read_bytes()).text)
-    if suite_autograder.is_named_in(system.test.get("suite", "")):
-        # The folder is the autograder's zip.
-        others = {path.name for path in home.glob("*") if path.is_file() or any(path.glob("*"))}
-        return [*map(glob.escape, sorted(others - {*required, *lab_files.PRIVATE, *lab_files.SKIPPED}))]
-    own += system.images
-    recipes = system.compose
-    if unclear := [name for name in names if name not in own and (name in recipes or is_source(home / name))]:
-        raise ValueError(
-            f"{', '.join(unclear)} could belong to the suite or to a solution. List the suite's files in "
-            '"files": they replace those of an upload, and go into the handout'
-        )
-    return [*map(glob.escape, own), *[TESTS] * any(home.glob(f"{TESTS}/*"))]
 
 
 def _definitions(lab: SystemLab, system: str) -> list[dict[str, str]]:
@@ -545,4 +527,4 @@ def _paths(settings: dict[str, Any], key: str) -> list[str]:
 
 
 def _belongs_to_suite(name: str) -> bool:
-    return name.startswith(f"{TESTS}/") or suite_names.is_test_file(name)
+    return name.startswith(f"{suite_files.TESTS}/") or suite_names.is_test_file(name)

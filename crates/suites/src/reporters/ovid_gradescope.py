@@ -25,8 +25,7 @@ class Suite:
         self.has_weights = any(_number(test, "__weight__") is not None for test in tests)
         self.visibility = _visibility_of_runner()
         if (files := sys.modules.get(f"{PACKAGE}.files")) and hasattr(files, "__file__"):
-            # Its default is Gradescope's folder for the upload, which here is among the lab's files.
-            files.check_submitted_files.__defaults__ = (os.getcwd(),)
+            relocate(files, os.getcwd())
 
     def grading(self, test: Any) -> dict[str, object]:
         """The fields of `Grading` in reading.rs."""
@@ -41,6 +40,12 @@ class Suite:
     def replacement_of_errors(test: Any) -> str:
         """The text of `hide_errors`, or an empty one."""
         return str(_mark(getattr(test, "test_case", test), "__hide_errors__") or "")
+
+
+def relocate(files: Any, upload: str) -> None:
+    """The package's module `files` looks for the upload in Gradescope's folder."""
+    files.SUBMISSION_BASE = upload
+    files.check_submitted_files.__defaults__ = (upload,)
 
 
 def _mark(test: Any, name: str) -> Any:

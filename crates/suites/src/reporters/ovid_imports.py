@@ -66,6 +66,10 @@ def _watched_exec_module(loader: SourceFileLoader, module: ModuleType) -> None:
     name = _of_upload(loader.path)
     if name is None or _runs_upload():
         _exec_module(loader, module)
+        if module.__name__ == "gradescope_utils.autograder_utils.files":
+            # An autograder runs without our reporter, which would do this.
+            upload = "submission" if "source/run_autograder" in LAB_FILES else ""
+            sys.modules["ovid_gradescope"].relocate(module, FOLDER + upload)
         return
     entry = (posix.getpid(), get_ident(), name)
     _imports.append(entry)

@@ -37,6 +37,7 @@ sys.path[:] = [folder for folder in sys.path if folder != HERE]
 # This file hides the installation's or the project's own.
 load("sitecustomize", sys.path)
 if "OVID_GRADED_FOLDER" in os.environ:
+    load("ovid_gradescope", [HERE])
     load("ovid_imports", [HERE])
 if "OVID_LISTING" in os.environ:
     load("ovid_stand_ins", [HERE])

@@ -120,7 +120,9 @@ impl Test {
             return Err(item.mistake("[test] needs `run`, `once`, `suite`, `cases`, `check` or `folder`"));
         }
         let rate = table.get("rate").map_or(Ok(2.0), |item| item.number(0.01..=1000.0))?;
-        let timeout = table.get("timeout").map_or(Ok(300), |item| item.integer(1..=SECONDS_MAX))?;
+        // An autograder writes its results last, and has up to 40 minutes on Gradescope.
+        let usual_timeout = if suite.as_ref().is_some_and(Suite::is_autograder) { 2400 } else { 300 };
+        let timeout = table.get("timeout").map_or(Ok(usual_timeout), |item| item.integer(1..=SECONDS_MAX))?;
         Ok(Self {
             commands,
             suite,

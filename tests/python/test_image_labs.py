@@ -29,6 +29,8 @@ if verb == "compose" or (home / "down").exists():
 if verb == "build":
     if "FROM" not in open(flags["--file"]).read():
         sys.exit("no build stage")
+    if "RUN pip" in open(flags["--file"]).read():
+        sys.exit("Temporary failure in name resolution")
     layer = Layer()
     for path in sorted(filter(os.path.isfile, pathlib.Path(sys.argv[-1]).iterdir())):
         layer.file("/app/" + path.name, path.read_bytes())
@@ -119,6 +121,8 @@ class Dockerfiles(WithBuilder):
 
     def test_a_machine_without_a_builder_gives_no_grade(self):
         self.fails_to_build({**UPLOAD, "Dockerfile": ""}, "no build stage", "upload", "--builder=docker")
+        online = {**UPLOAD, "Dockerfile": "FROM python\nRUN pip install flask\n"}
+        self.fails_to_build(online, "grade again with --build-network", "machine", "--builder=docker")
         (self.tools / "down").touch()
         self.fails_to_build(UPLOAD, "does not work on the grading machine", "machine", "--builder=docker")
         write(self.lab, {"system.toml": SYSTEM.replace("commands.work", "commands.other")})

@@ -30,6 +30,10 @@ FAILED_STEP = re.compile(
     r"returned a non-zero code|did not complete successfully|executor failed|runtime: exit status"
 )
 REGISTRY_FAULT = re.compile(r"toomanyrequests|(/v2/|/token|pulling image).*(dial tcp|TLS handshake)")
+# What package managers print without a network.
+NO_NETWORK = re.compile(
+    r"(?i)temporary (failure|error)|could not resolve|network is unreachable|EAI_AGAIN|dial tcp|UnknownHost"
+)
 OPTION_BYTES_MAX = 1 << 16
 PROBE_SECONDS = 60.0
 
@@ -106,6 +110,10 @@ class Builder:
     def _failure(self, recipe: Recipe, output: str) -> BuildFailed:
         self._check_machine()
         text = f"{printable(recipe.dockerfile)}: the build has failed\n{output}"
+        if not self._has_network and NO_NETWORK.search(output):
+            # A correct upload could fail like this, so it gets no grade.
+            text = f"the build needs a network; grade again with --build-network\n{text}"
+            return BuildFailed(text, Blame.ENVIRONMENT)
         if not self._has_network and any(word in output.lower() for word in NETWORK_WORDS):
             text += "\n(The build had no network access; --build-network allows it.)"
         return BuildFailed(text, blame_for(output))

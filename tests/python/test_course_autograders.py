@@ -248,6 +248,13 @@ class Imports(WithSuiteLab):
             self.expect({"clock.py": own + end}, ["wrong"] * 3)
             self.assertIn("clock.py ended the program while it was imported", self.said)
 
+    def test_commands_outside_a_suite_are_protected_too(self):
+        for line in ('test.once = "python3 check.py"', 'time-limit = 1\ntest.run = "python3 check.py"'):
+            write(self.lab, {"system.toml": line})
+            self.expect_virtual({"clock.py": CLOCK}, ["correct"])
+            self.expect({"clock.py": "import unittest; unittest.main()"}, ["wrong"])
+            self.assertIn("clock.py ended the program while it was imported", self.said)
+
     def test_a_program_of_the_upload_and_a_caught_exit_are_left_alone(self):
         check = """import subprocess, sys
 subprocess.run([sys.executable, "main.py"], check=True)

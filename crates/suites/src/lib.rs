@@ -37,6 +37,7 @@ pub use self::part::{Installation, Outputs, Part, is_report, is_runner_report};
 pub use self::preparation::{BuildFailure, build};
 pub use self::progress::Progress;
 pub use self::reading::{Failure, FirstFailure, Grading, Mark, Outcome, Reading, TestResult, failed_tests};
+pub use self::reporters::{files_for_imports, watch_imports_in};
 pub use self::runner::{ends_with_known_runner, ends_with_runner};
 pub use self::timeline::{Difference, DifferenceKind};
 

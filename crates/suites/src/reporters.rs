@@ -5,6 +5,8 @@
 //! asks the runner for `JUnit` XML if that says enough, and otherwise listens to the runner's own events.
 //! Only the outermost runner reports, because its reporter removes [`VARIABLE`].
 
+use std::path::Path;
+
 use ovid_shell::{self as shell, Command, excerpt, quotation};
 use serde::Deserialize;
 
@@ -67,7 +69,20 @@ pub(crate) fn only_list(command: &mut Command) {
 pub(crate) fn watch_imports(command: &mut Command) {
     // Python ignores the second entry if its reporter is attached too.
     load(command, Runner::Python);
-    command.text.insert_str(0, "export OVID_GRADED_FOLDER=\"$PWD\"; ");
+    command.text.insert_str(0, &format!("export {GRADED_FOLDER}=\"$PWD\"; "));
+}
+
+/// The same for a command outside the suite. Messages quote its text, and it always runs in `folder`.
+pub fn watch_imports_in(command: &mut Command, folder: &str) {
+    load(command, Runner::Python);
+    command.env.insert(GRADED_FOLDER.to_owned(), folder.to_owned());
+}
+
+/// The names and the contents of the files that such a command needs in [`FOLDER`].
+pub fn files_for_imports(lab_files: &[String]) -> Vec<(&'static str, String)> {
+    let python =
+        FILES.into_iter().filter(|(name, _)| Path::new(name).extension().is_some_and(|it| it == "py"));
+    python.map(|(name, text)| (name, text.to_owned())).chain([(LAB_FILES, lab_files.join("\0"))]).collect()
 }
 
 /// Only reports the test files of `node --test` that exit early, and leaves the runner's reporters alone.
@@ -189,4 +204,5 @@ pub(crate) const CHOSEN: &str = "chosen.json";
 pub(crate) const EVENTS: &str = "events.jsonl";
 /// For [`watch_imports`]: their names, separated by NUL.
 pub(crate) const LAB_FILES: &str = "lab-files";
+const GRADED_FOLDER: &str = "OVID_GRADED_FOLDER";
 const VARIABLE: &str = "OVID_REPORTER";

@@ -261,11 +261,13 @@ impl SystemArgs {
             system.layout.epoch_ns = epoch_ns;
             system.has_date = true;
         }
+        if !self.lab_files.is_empty() {
+            system.test.watch_imports(&self.lab_files);
+        }
         match &mut system.test.suite {
             Some(suite) => {
                 suite.chosen.clone_from(&self.tests);
                 suite.only_lists = self.only_list;
-                suite.lab_files = (!self.lab_files.is_empty()).then(|| self.lab_files.clone());
                 (suite.is_bare, suite.is_graded) = (!self.command.is_empty(), self.for_grader);
             }
             None if self.tests.is_empty() => {}

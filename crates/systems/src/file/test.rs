@@ -33,6 +33,8 @@ pub(crate) struct Test {
     pub(crate) interval: Duration,
     /// How long a command may go on after the faults have ended.
     pub(crate) timeout: Duration,
+    /// Set if the commands may import an upload's Python modules. These files are the lab's own.
+    pub(crate) lab_files: Option<Vec<String>>,
 }
 
 /// When a command runs. The first six are the keys of the table, and the others the prefixes in a folder.
@@ -61,6 +63,17 @@ pub(crate) struct Driver<'a> {
 }
 
 impl Test {
+    /// Keeps an upload from ending a command while that imports it.
+    pub(crate) fn watch_imports(&mut self, lab_files: &[String]) {
+        for (_, command) in self.commands.iter_mut().filter(|(role, _)| *role != Role::Suite) {
+            ovid_suites::watch_imports_in(command, "/tmp/node");
+        }
+        self.lab_files = Some(lab_files.to_vec());
+        if let Some(suite) = &mut self.suite {
+            suite.lab_files.clone_from(&self.lab_files);
+        }
+    }
+
     /// `base` is the folder of the file.
     pub(super) fn new(
         top: &Table<'_>,
@@ -133,6 +146,7 @@ impl Test {
             folder: table.get("folder").map(Item::text).transpose()?.map(PathBuf::from),
             interval: Duration::from_secs_f64(1.0 / rate),
             timeout: Duration::from_secs(timeout),
+            lab_files: None,
         })
     }
 

@@ -164,6 +164,7 @@ impl<'a> Tester<'a> {
         loop {
             *number += 1;
             let turn = if role == Role::Run { Turn::Request(*number) } else { Turn::Check };
+            self.install_import_watch(CHECKER)?;
             let Launched { ending, sign, .. } = self.launch(CHECKER, command, turn).await?;
             let Some(mut failure) = failure_of(command, &ending, None) else {
                 self.log().failed_tries.extend((tries.count > 0).then_some(tries));
@@ -278,6 +279,7 @@ impl<'a> Tester<'a> {
             let phase = test.has_phase(Phase::During).then_some(Phase::During);
             self.run_suite(host, phase, Turn::Request(number)).await?
         } else {
+            self.install_import_watch(host)?;
             let Launched { ending, is_killed, has_lost_service, sign } =
                 self.launch(host, command, Turn::Request(number)).await?;
             // No later start makes up for a `once` command.

@@ -128,6 +128,16 @@ impl Tester<'_> {
         })
     }
 
+    /// Writes the files with which a command outside the suite watches its imports, if it does.
+    pub(super) fn install_import_watch(&self, host: u32) -> io::Result<()> {
+        let Some(lab_files) = &self.system.test.lab_files else { return Ok(()) };
+        let wanted = ovid_suites::files_for_imports(lab_files);
+        self.cluster().on_disk(host, (), move |machine, files| {
+            let folder = machine.temporary_folder().join(FOLDER);
+            wanted.iter().try_for_each(|(name, text)| files.write(&folder.join(name), text.as_bytes(), 0o644))
+        })
+    }
+
     /// Writes the files that a part needs, and removes earlier results.
     fn install_part(&self, host: u32, suite: &Suite, place: usize) -> io::Result<()> {
         let installation = suite.parts()[place].installation(suite);

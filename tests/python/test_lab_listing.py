@@ -176,7 +176,7 @@ class Gradescope(WithSuiteLab):
     def test_a_class_stores_partial_credit_and_takes_new_points_from_the_lab(self):
         uploads = {"ada/clock.py": CLOCK, "bob/clock.py": HALF_CLOCK}
         self.assertEqual(self.grade_class(uploads, *self.words), {"ada": "7", "bob": "3"})
-        self.assertEqual([self.record(name)["format"] for name in ("ada", "bob")], [2, 3])
+        self.assertEqual(self.record("bob")["outcomes"]["test_clock.T.test_rows"]["credit"], 0.75)
         write(self.lab, {"lab.json": WEIGHTED["lab.json"].replace("}", ', "points": {"*rows": 8}}')})
         self.assertEqual(self.grade_class(uploads, *self.words), {"ada": "11", "bob": "6"})
         self.assertIn("already graded", self.said)

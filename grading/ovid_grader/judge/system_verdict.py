@@ -222,7 +222,7 @@ def _score(case: SystemCase, seeds: list[dict[str, Any]], is_correct: bool) -> S
         has_passed = is_correct or (seed.get("valid") == "valid" and _lack(case, seed) is None)
         scores.append(Score(float(has_passed)) if score is None else score)
     lowest = min(scores, default=Score())
-    # The verdict says as much, and the record of a class then keeps an earlier format.
+    # The verdict says as much, so reports need not mention the credit.
     return lowest._replace(credit=0.0) if is_correct and lowest.credit == 1 else lowest
 
 

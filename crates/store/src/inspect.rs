@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::copy_on_write::CopyOnWriteFile;
 use super::files::{Files, Folder};
 use super::replay::{Fault, Replay, Tail};
+use super::segments::durable::Recorded;
 use super::segments::{End, NO_STATE, durable, name_of, numbers, replay_segment};
 use super::{rows, slots};
 
@@ -118,7 +119,8 @@ impl Inspection {
         }
         let (segment, used, len) = seen.last().copied().unwrap_or_default();
         // A running server may have changed its last segment since the folder was listed.
-        let durable = durable::recorded(&folder, Folder::open_to_read)?.filter(|_| !in_use);
+        let durable =
+            if in_use { Recorded::Nothing } else { durable::recorded(&folder, Folder::open_to_read)? };
         let tail = End { segment, len }.finish(
             &mut replay,
             used,

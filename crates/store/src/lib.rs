@@ -29,7 +29,8 @@
 //! - Reading arbitrary bytes never panics.
 //!
 //! Opening a log verifies all of its files. Zeroed records at the end are detected only as far as the file
-//! `durable` covers them. Beyond that, they look as if they had never been written.
+//! `durable` covers them. Beyond that, they look as if they had never been written. If that file is itself
+//! lost, the log counts as cut off.
 
 mod capacity;
 mod copy_on_write;

@@ -48,6 +48,8 @@ pub(super) enum FaultKind {
     Superseded,
     /// The log once continued after this offset.
     EndMissing,
+    /// The log may have continued after this offset, because the record of its end is lost.
+    EndUnknown,
     /// This many segments are missing before this one.
     SegmentsMissing(u64),
     /// This many items are missing before this one. The second field is the inclusive index range of the
@@ -72,6 +74,11 @@ impl fmt::Display for Fault {
                 )
             }
             FaultKind::EndMissing => write!(f, "the log is cut off at byte {at_byte} of segment {segment}"),
+            FaultKind::EndUnknown => write!(
+                f,
+                "the file `durable` is damaged or missing, so the log may be cut off at byte {at_byte} of \
+                 segment {segment}"
+            ),
             FaultKind::SegmentsMissing(1) => write!(f, "the segment before segment {segment} is missing"),
             FaultKind::SegmentsMissing(count) => {
                 write!(f, "{count} segments before segment {segment} are missing")
@@ -188,17 +195,17 @@ impl Replay {
     }
 
     /// Finishes the replay after the last segment. New items continue from the resulting state.
-    /// `cut_at_byte` is that segment's length, if the log is known to have been longer.
-    pub(super) fn finish(&mut self, cut_at_byte: Option<u64>) -> Tail {
-        let run = self.run.filter(|_| cut_at_byte.is_none());
+    /// `cut` says where that segment ends, if the log was or may have been longer.
+    pub(super) fn finish(&mut self, cut: Option<(u64, FaultKind)>) -> Tail {
+        let run = self.run.filter(|_| cut.is_none());
         let torn = run.filter(|run| run.torn && run.frames == 1 && self.frames_lost == 1);
         if let Some(run) = torn.filter(|_| !self.header_due && self.headers_lost == 0) {
             return Tail::Torn(run.upto_byte - run.from_byte);
         }
         self.end_run();
         let headers = self.headers_lost + u64::from(self.header_due);
-        if let Some(at_byte) = cut_at_byte {
-            self.faults.push(Fault { segment: self.segment, at_byte, bytes: 0, what: FaultKind::EndMissing });
+        if let Some((at_byte, what)) = cut {
+            self.faults.push(Fault { segment: self.segment, at_byte, bytes: 0, what });
         } else if headers == 0 && self.frames_lost == 0 {
             return Tail::Intact;
         }

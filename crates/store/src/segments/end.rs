@@ -3,8 +3,9 @@
 //! The record is the name of an empty file, so it cannot be torn and needs no space. It never claims more
 //! than is durable. Versions up to 0.4.0 ignore it, so it may be absent or name an earlier segment.
 
+use super::durable::Recorded;
 use super::{FileError, Files, file_error};
-use crate::replay::{Replay, Tail};
+use crate::replay::{FaultKind, Replay, Tail};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct End {
@@ -45,7 +46,7 @@ impl End {
         replay: &mut Replay,
         used: u64,
         recorded: Option<Self>,
-        durable: Option<Self>,
+        durable: Recorded,
     ) -> Tail {
         let spare_bytes = self.len.saturating_sub(replay.frames_end);
         // Segments are allocated in advance, so even a torn write is followed by a zero.
@@ -53,8 +54,14 @@ impl End {
         let is_short = recorded.is_some_and(|recorded| {
             self.segment < recorded.segment || self < recorded && spare_bytes <= ZEROS_BETWEEN_ITEMS
         });
-        let has_lost_items = durable.is_some_and(|durable| Self { len: used, ..self } < durable);
-        replay.finish((ends_in_item || is_short).then_some(self.len).or(has_lost_items.then_some(used)))
+        replay.finish(match durable {
+            _ if ends_in_item || is_short => Some((self.len, FaultKind::EndMissing)),
+            Recorded::At(durable) if (Self { len: used, ..self }) < durable => {
+                Some((used, FaultKind::EndMissing))
+            }
+            Recorded::Lost => Some((used, FaultKind::EndUnknown)),
+            Recorded::At(_) | Recorded::Nothing => None,
+        })
     }
 
     fn parse(name: &str) -> Option<Self> {

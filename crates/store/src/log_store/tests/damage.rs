@@ -349,16 +349,18 @@ fn a_segment_that_is_cut_anywhere_is_reported_unless_only_spare_space_is_gone() 
 #[test]
 fn a_crash_during_recovery_neither_hides_a_cut_nor_makes_one_of_a_torn_write() {
     for (is_cut, was_synced) in [(false, false), (false, true), (true, false), (true, true)] {
-        let (files, mut store) = filled(2, 30);
-        store.secure_end().expect("synced");
+        let (files, mut store) = filled(1, 30);
+        let earlier = files.bytes("durable");
+        append(&mut store, 2, 30);
+        store.sync().and_then(|_| store.secure_end()).expect("synced");
         if !was_synced {
-            files.damage("durable", Vec::clear);
+            files.damage("durable", |bytes| *bytes = earlier);
         }
         files.damage(&segments(&files)[0], |bytes| {
             let at = bytes.iter().rposition(|byte| *byte == 7).expect("a record") - 5;
             if is_cut { bytes.truncate(at) } else { bytes[at..].fill(0) }
         });
-        for call in 1..30 {
+        for call in 1..40 {
             let crashing = files.copy();
             crashing.fail_at(call, true);
             drop(open(&crashing));
@@ -502,4 +504,59 @@ fn what_a_log_finds_after_a_failed_sync_survives_a_power_failure() {
     files.mark_clean();
     assert_eq!(open(&files).expect("opened").recovered.last, Index(2));
     assert_eq!(open(&files.restart(Loss::All, 0)).expect("opened").recovered.last, Index(2));
+}
+
+#[test]
+fn a_damaged_record_of_the_end_hides_no_loss_wherever_the_recovery_crashes() {
+    let damages: [fn(&Memory); 5] = [
+        |files| files.damage("durable", |bytes| bytes.fill(0)),
+        |files| files.damage("durable", |bytes| bytes[..20].fill(0)),
+        |files| files.damage("durable", Vec::clear),
+        |files| files.remove("durable").expect("removed"),
+        // The folder of 0.6.0.
+        |files| {
+            files.remove("durable.exists").expect("removed");
+            files.damage("durable", |bytes| *bytes = vec![0; 20]);
+        },
+    ];
+    for (number, damage) in damages.into_iter().enumerate() {
+        let (files, _) = filled(2, 30);
+        let len = files.bytes(&segments(&files)[0]).len();
+        cut_last_item(&files);
+        files.damage(&segments(&files)[0], |bytes| bytes.resize(len, 0));
+        damage(&files);
+        for call in 1.. {
+            let crashing = files.copy();
+            crashing.fail_at(call, true);
+            let has_finished = has_notice(&crashing).is_some();
+            for loss in [Loss::All, Loss::Nothing, Loss::Torn] {
+                assert_eq!(has_notice(&crashing.restart(loss, call)), Some(true), "{number} {call} {loss:?}");
+            }
+            if has_finished {
+                break;
+            }
+        }
+        assert!(open(&files).expect("opened").recovered.suspect, "{number}");
+        assert_eq!(has_notice(&files), Some(true));
+        files.remove("lost").expect("accepted");
+        assert_eq!(has_notice(&files.restart(Loss::Nothing, 0)), Some(false), "{number}");
+    }
+}
+
+#[test]
+fn one_copy_of_the_end_is_enough_and_earlier_versions_need_none() {
+    for len in [None, Some(0), Some(20)] {
+        let (files, _) = filled(2, 30);
+        files.remove("durable.exists").expect("removed");
+        match len {
+            Some(len) => files.damage("durable", |bytes| bytes.truncate(len)),
+            None => files.remove("durable").expect("removed"),
+        }
+        assert_eq!(has_notice(&files), Some(false), "{len:?}");
+        for at in 0..40 {
+            let flipped = files.copy();
+            flipped.damage("durable", |bytes| bytes[at] ^= 1);
+            assert_eq!(has_notice(&flipped), Some(false), "{len:?} {at}");
+        }
+    }
 }

@@ -93,6 +93,10 @@ fn of_integer(number: i128) -> u64 {
 }
 
 fn of_float(number: f64) -> u64 {
+    if number.is_nan() {
+        // A snapshot keeps only the sign of a NaN.
+        return f64::NAN.copysign(number).to_bits();
+    }
     // Adding zero turns -0 into 0, which is equal to it.
     (number + 0.0).to_bits()
 }
@@ -225,6 +229,13 @@ mod tests {
         assert_ne!(heap([1, 2, 3]), heap([1, 2, 4]));
         assert_ne!(of(&vec![1, 2, 3]), of(&vec![3, 1, 2]));
         assert_ne!(of(&vec![0]), of(&vec![0, 0]));
+    }
+
+    #[test]
+    fn a_nan_has_the_digest_of_its_restored_copy_and_of_earlier_versions() {
+        for bits in [0x7FF8 << 48, 0xFFF8 << 48] {
+            assert_eq!([bits, bits + 5].map(|bits| of(&f64::from_bits(bits))), [bits; 2]);
+        }
     }
 
     #[test]

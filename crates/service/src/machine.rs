@@ -73,7 +73,8 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
     }
 
     /// Converts the JSON of a stored state from the earlier version `from` to this version. An error halts
-    /// the replica and leaves the stored data unchanged.
+    /// the replica and leaves the stored data unchanged. NaN and infinity appear as the strings `"\0NaN"`,
+    /// `"\0-NaN"`, `"\0inf"` and `"\0-inf"`, which become numbers again.
     ///
     /// Replicas migrate at different positions in the log, and a replica that replays the whole log does not
     /// migrate at all. The result must therefore equal the state that this version computes from the same
@@ -170,7 +171,7 @@ impl<R: Serialize> Effect<R> {
     /// Everything that the call has produced, in a form that a simulation can compare and show.
     pub(crate) fn results(&self, state: &impl Serialize) -> Result<Value, String> {
         let reply = json::to_value(&self.reply).map_err(|error| format!("the reply is not JSON: {error}"))?;
-        let state = json::to_value(state).map_err(|error| format!("the state is not JSON: {error}"))?;
+        let state = json::to_tree(state).map_err(|error| format!("the state is not JSON: {error}"))?;
         Ok(serde_json::json!({"state": state, "reply": reply, "scheduled": self.scheduled}))
     }
 }
@@ -182,7 +183,7 @@ pub(crate) fn apply<S: StateMachine>(
     mut cx: Context<S::Command>,
 ) -> Result<Effect<S::Reply>, String> {
     let shown = || format!("{:.300}", command.trim_end());
-    let parsed = serde_json::from_str(command)
+    let parsed = json::from_slice(command.as_bytes())
         .map_err(|error| format!("this version cannot deserialize the command {}: {error}", shown()))?;
     let reply = watched(command, || catch(|| state.apply(parsed, &mut cx)))
         .map_err(|panic| format!("`apply` panicked at the command {}: {panic}", shown()))?;
@@ -208,7 +209,9 @@ pub(crate) struct Inspected {
 /// Validates and inspects a command that is given as JSON.
 pub(crate) fn inspect<S: StateMachine>(command: &str) -> Result<Inspected, String> {
     let command: S::Command = serde_json::from_str(command).map_err(|error| error.to_string())?;
-    json::check(&command, json::COMMAND_DEPTH_MAX).map_err(|error| error.to_string())?;
+    if !json::is_plain(&command, json::COMMAND_DEPTH_MAX).map_err(|error| error.to_string())? {
+        return Err("a number is too large for its type".to_owned());
+    }
     catch(|| Inspected {
         key: S::KEY.map_or("", |key| key(&command)).into(),
         is_private: S::is_private(&command),

@@ -287,7 +287,7 @@ impl TableStore {
         mut slice: Slice,
     ) -> serde_json::Result<(S, bool)> {
         self.ids = ids.to_vec();
-        let state = self.lend(&mut slice, || serde_json::from_slice(json));
+        let state = self.lend(&mut slice, || json::from_slice(json));
         self.ids.clear();
         // For an untagged enum, serde may have created and dropped a table whose rows are still needed.
         lock(&self.garbage).clear();
@@ -314,7 +314,7 @@ impl TableStore {
                     Value::String(text) => text,
                     other => other.to_string(),
                 };
-                map.insert(key, serde_json::from_slice(value)?);
+                map.insert(key, json::tree(value)?);
             }
             *state = Value::Object(map);
             return Ok(());

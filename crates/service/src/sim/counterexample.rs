@@ -94,9 +94,9 @@ fn replay<S: StateMachine>(moments: &[Moment], invariant: &Invariant<S>) -> Opti
             let Some(command) = (if is_scheduled { Some(timers.remove(0).1) } else { sent.take() }) else {
                 break;
             };
-            let before: S = serde_json::from_str(&json::to_string(&state).ok()?).ok()?;
+            let before: S = json::from_slice(json::to_string(&state).ok()?.as_bytes()).ok()?;
             let effect = machine::apply(&mut state, &command, Context::new(*now_ms, *version)).ok()?;
-            let parsed = serde_json::from_str(&command).ok()?;
+            let parsed = json::from_slice(command.as_bytes()).ok()?;
             let step = Step {
                 before: &before,
                 command: &parsed,

@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use super::upgrade::{UPGRADE, is_same_reply};
 use super::{Step, Workload};
-use crate::json;
 use crate::machine::{self, Context, StateMachine, catch};
 use crate::state::Execution;
+use crate::{digest, json};
 
 /// The name of the violated property, and a description.
 pub(super) type Failure = (&'static str, String);
@@ -52,11 +52,11 @@ impl<S: StateMachine> Model<S> {
         let own = Execution { program: S::VERSION, results: results.clone(), ..execution.clone() };
         compare::<S>(replica, execution, "a second execution", &own)?;
         self.history.push(execution.clone());
-        let parsed = serde_json::from_str(command).expect("it has just been applied");
+        let parsed = json::from_slice(command.as_bytes()).expect("it has just been applied");
         let step =
             Step { before: &before, command: &parsed, after: state, reply: &effect.reply, now_ms: *now_ms };
         if let Some((name, _)) = workload.invariants.iter().find(|(_, holds)| !holds(&step)) {
-            let before = json::to_value(&before).unwrap_or_default();
+            let before = json::to_tree(&before).unwrap_or_default();
             let ((before, after), reply) = (difference(&before, &results["state"]), &results["reply"]);
             let what = format!("{execution} changed {before} to {after} and replied {reply}");
             return Err((name, what));
@@ -113,8 +113,9 @@ pub(super) fn compare<S: StateMachine>(
 ) -> Result<(), Failure> {
     let (results, is_mixed) = (&repeated.results, execution.program != repeated.program);
     // Equal states can have different JSON, if they contain a `HashSet`.
-    let parse = |results: &Value| S::deserialize(&results["state"]).ok();
-    let has_same_state = || parse(results).is_some_and(|state| Some(state) == parse(&execution.results));
+    let parse = |results: &Value| json::from_tree::<S>(&results["state"]).ok();
+    let has_same_state =
+        || parse(results).zip(parse(&execution.results)).is_some_and(|(one, other)| is_same(&one, &other));
     let is_equivalent = |part: &str| match part {
         "state" => has_same_state(),
         "reply" => is_mixed && is_same_reply(&execution.results[part], &results[part]),
@@ -166,12 +167,18 @@ fn difference(one: &Value, other: &Value) -> (Value, Value) {
 /// Copies a state through JSON, as a snapshot does, and checks that nothing is lost.
 fn round_trip<S: StateMachine>(state: &S) -> Result<S, Failure> {
     let json = json::to_string(state).map_err(|error| (SERIALIZABLE, error.to_string()))?;
-    let why = match serde_json::from_str(&json) {
-        Ok(copy) if copy == *state => return Ok(copy),
+    let why = match json::from_slice(json.as_bytes()) {
+        Ok(copy) if is_same(&copy, state) => return Ok(copy),
         Ok(_) => "the copy is different, for example because serde skips a field".to_owned(),
         Err(error) => error.to_string(),
     };
     Err((SERIALIZABLE, format!("the state cannot be restored from its JSON, {json}: {why}")))
+}
+
+/// A state with a NaN does not even equal itself, so only its digest can be compared.
+fn is_same<S: StateMachine>(one: &S, other: &S) -> bool {
+    let has_nan = || json::is_plain(one, json::DEPTH_MAX).is_ok_and(|is_plain| !is_plain) && one.ne(one);
+    one == other || has_nan() && digest::of(one) == digest::of(other)
 }
 
 const SHOWN_BYTES: usize = 100;

@@ -48,6 +48,8 @@ const UNSAVED_FIELD: u8 = 4;
 const PANIC: u8 = 5;
 const SELF_TRANSFER: u8 = 6;
 const OTHER_KEY: u8 = 7;
+/// This is no mistake.
+const NOT_A_NUMBER: u8 = 8;
 
 impl<const IS_KEYED: bool, const BUG: u8> StateMachine for Bank<IS_KEYED, BUG> {
     type Command = Transfer;
@@ -68,6 +70,7 @@ impl<const IS_KEYED: bool, const BUG: u8> StateMachine for Bank<IS_KEYED, BUG> {
             }
             UNSAVED_FIELD => self.unsaved += 1,
             OTHER_KEY => bank.push('2'),
+            NOT_A_NUMBER => self.narrow = f32::NAN,
             PANIC => assert_ne!(amount, 7, "unlucky"),
             _ => {}
         }
@@ -128,6 +131,11 @@ fn a_service_with_keys_survives_faults_and_resharding() {
 #[test]
 fn a_service_without_keys_survives_faults() {
     bank::<false, CORRECT>(THREE).test(runs(8));
+}
+
+#[test]
+fn a_service_with_a_nan_survives_faults_and_resharding() {
+    bank::<true, NOT_A_NUMBER>(THREE).test(runs(2));
 }
 
 #[test]

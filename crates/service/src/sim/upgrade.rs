@@ -21,13 +21,14 @@ pub(super) fn convert<S: StateMachine>(execution: &mut Execution) -> Result<(), 
         return Ok(());
     }
     let command = |text: &str| {
-        let parsed = serde_json::from_str::<S::Command>(text).and_then(|command| json::to_string(&command));
+        let parsed =
+            json::from_slice::<S::Command>(text.as_bytes()).and_then(|command| json::to_string(&command));
         parsed.map_err(|error| {
             (UPGRADE, format!("the new version cannot deserialize the command {text}: {error}"))
         })
     };
     let state = migrate::<S>(execution.program, execution.results["state"].clone())
-        .and_then(|state| json::to_value(&state).map_err(|error| error.to_string()));
+        .and_then(|state| json::to_tree(&state).map_err(|error| error.to_string()));
     execution.results["state"] =
         state.map_err(|why| (UPGRADE, format!("`migrate` fails after {execution}: {why}")))?;
     for timer in execution.results["scheduled"].as_array_mut().into_iter().flatten() {

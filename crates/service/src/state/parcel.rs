@@ -82,10 +82,9 @@ impl<S: StateMachine> State<S> {
         for MovedKey { key, json, timers, replies } in parcel.keys {
             let invalid = |error: serde_json::Error| WireError::new(error.to_string());
             let state = if parcel.version == S::VERSION {
-                serde_json::from_slice(&json).map_err(invalid)?
+                json::from_slice(&json).map_err(invalid)?
             } else {
-                migrate(parcel.version, serde_json::from_slice(&json).map_err(invalid)?)
-                    .map_err(WireError::new)?
+                migrate(parcel.version, json::tree(&json).map_err(invalid)?).map_err(WireError::new)?
             };
             for timer in timers {
                 self.timers.add(&key, timer.due_ms, timer.command);

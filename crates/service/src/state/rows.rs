@@ -8,6 +8,7 @@ use ovid_agent::codec::{Encoded, Reader, encoded};
 use serde_json::Value;
 
 use super::{State, newer_version_error};
+use crate::json;
 use crate::machine::{StateMachine, catch};
 use crate::slice::Slice;
 use crate::tracked::Tracked;
@@ -120,7 +121,7 @@ impl<S: StateMachine> State<S> {
             self.states.load(key, state);
             return Ok(());
         }
-        let mut json = serde_json::from_slice(&stored.json).map_err(|error| error.to_string())?;
+        let mut json = json::tree(&stored.json).map_err(|error| error.to_string())?;
         self.tables.inline(&mut json, &stored.tables).map_err(|error| error.to_string())?;
         // The next snapshot replaces the old rows of all migrated states in one atomic write.
         *self.states.get_or_default(key) = migrate(stored.version, json)?;
@@ -134,7 +135,7 @@ pub(crate) fn migrate<S: StateMachine>(version: u8, json: Value) -> Result<S, St
         return Err(newer_version_error::<S>(version));
     }
     let json = catch(|| S::migrate(version, json))??;
-    serde_json::from_value(json).map_err(|error| format!("{error}; {UNVERSIONED}"))
+    json::from_tree(&json).map_err(|error| format!("{error}; {UNVERSIONED}"))
 }
 
 fn push_changed<K: Encoded + Ord, V: Encoded>(

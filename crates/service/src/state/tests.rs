@@ -258,9 +258,6 @@ fn a_long_value_takes_several_rows() {
 
 #[test]
 fn values_that_json_cannot_restore_are_never_stored() {
-    let mut state = State::<Shop>::new(1, true);
-    state.states.get_or_default(&"k".into()).price = f64::INFINITY;
-    assert_eq!(state.take_rows().unwrap_err(), "cannot serialize the state of \"k\": JSON cannot store inf");
     let nested = |depth| (0..depth).fold(Value::Null, |inner, _| json!([inner]));
     let json = crate::json::to_string(&nested(crate::json::DEPTH_MAX)).unwrap();
     assert!(serde_json::from_str::<Value>(&json).is_ok());
@@ -286,7 +283,7 @@ fn a_key_that_cannot_be_exported_is_too_large_to_move() {
     state.states.get_or_default(&"tuple".into()).0.insert((1, 2), 3);
     let verdicts =
         state.keys_from("").map(|(key, bytes)| (bytes <= MOVED_BYTES_MAX, state.export(&[key]).is_ok()));
-    assert_eq!(verdicts.collect::<Vec<_>>(), [(true, true), (false, false), (false, false)]);
+    assert_eq!(verdicts.collect::<Vec<_>>(), [(true, true), (true, true), (false, false)]);
 }
 
 #[test]
@@ -321,4 +318,50 @@ fn many_timers_and_the_rows_of_a_large_table_take_several_turns() {
         turns += 1;
     }
     assert!(turns >= 4 && restored.get("k") == state.get("k"));
+}
+
+/// Divides by the command's number, at once and a second later.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Ratios<const VERSION: u8> {
+    last: f64,
+    all: Table<u8, f32>,
+}
+
+impl<const VERSION: u8> StateMachine for Ratios<VERSION> {
+    type Command = (f32, bool);
+    type Query = ();
+    type Reply = ();
+    const VERSION: u8 = VERSION;
+
+    fn apply(&mut self, (number, is_first): (f32, bool), cx: &mut Context<(f32, bool)>) {
+        if is_first {
+            self.last = 0.0 / f64::from(number);
+            self.all.insert(1, -1.0 / number);
+            cx.schedule(Duration::from_secs(1), (1.0 / number, false));
+        } else {
+            self.all.insert(2, number);
+        }
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn nan_and_infinity_survive_a_snapshot_a_migration_and_a_move() {
+    fn finish<const VERSION: u8>(mut state: State<Ratios<VERSION>>) -> (u64, String) {
+        state.tick(&"k".into(), Stamp { unix_ms: 5000, version: 1, replica: 7, front: 2 }).unwrap();
+        (digest::of(state.get("k")), format!("{:?}", state.get("k")))
+    }
+    let (mut state, mut disk) = (State::<Ratios<1>>::new(1, true), Disk::default());
+    state.apply_batch(&batch(1, &json!([0.0, true]))).unwrap();
+    disk.save(&mut state);
+    let (mut moved, mut moved_later) = (State::<Ratios<1>>::new(2, true), State::<Ratios<2>>::new(3, true));
+    moved.import(&state.export(&["k"]).unwrap()).unwrap();
+    moved_later.import(&state.export(&["k"]).unwrap()).unwrap();
+    let expected = finish(state);
+    assert_eq!(expected.1, "Ratios { last: NaN, all: {1: -inf, 2: inf} }");
+    let restored = [finish::<1>(disk.load().unwrap()), finish::<2>(disk.load().unwrap())];
+    for copy in restored.into_iter().chain([finish(moved), finish(moved_later)]) {
+        assert_eq!(copy, expected);
+    }
 }

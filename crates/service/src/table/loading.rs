@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use serde_json::{Result, from_slice};
+use serde_json::Result;
 
+use crate::json::from_slice;
 use crate::slice::Slice;
 
 /// The JSON of keys and values, numbered from 0. Unlike a vector, a tree never moves all its entries in one

@@ -8,6 +8,7 @@
 //! wrote no owner file.
 
 mod migration;
+mod unused;
 
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
@@ -21,6 +22,8 @@ use ovid_server::config::{Configuration, file_name_of};
 use ovid_store::{Folder, create_folder};
 use serde::{Deserialize, Serialize};
 
+use self::unused::{Unused, has_data};
+
 /// The file that records a folder's owner. No log folder can have this name.
 const OWNER: &str = "owner.json";
 
@@ -33,6 +36,9 @@ struct Owner {
     /// The box's address when it last started.
     #[serde(rename = "box")]
     at: String,
+    /// The configuration's file, which tells the boxes of one grid from others in the same data folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    file: Option<String>,
 }
 
 /// One box's subfolder of the data folder.
@@ -53,20 +59,31 @@ struct Found {
 }
 
 /// Prepares the data folder of the box at `on`, a subfolder of `data`. Moves into it the logs that this box
-/// wrote when it had another address. Fails if the folder belongs to another box.
-pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
+/// wrote when it had another address. Fails if the folder belongs to another box, or if an edit of the
+/// configuration's `file` has separated an agent from its data.
+pub(super) fn prepare(
+    data: &Path,
+    file: &Path,
+    configuration: &Configuration,
+    on: BoxAddress,
+) -> anyhow::Result<()> {
     let logs: Vec<String> =
         configuration.agents_on(on).filter_map(|(id, entry)| entry.log_folder(id)).collect();
     let settings = configuration.settings_of(on);
+    let file = file.canonicalize().ok().map(|file| file.to_string_lossy().into_owned());
     let folder = DataFolder {
         path: data.join(settings.folder_of(on)),
-        owner: Owner { name: settings.name, at: on.to_string() },
+        owner: Owner { name: settings.name, at: on.to_string(), file },
         on,
     };
+    let unused = Unused { folder: &folder.path, configuration, on };
     if logs.is_empty() {
-        return migration::migrate_local_logs(&folder.path, configuration, on);
+        unused.check_places()?;
+        migration::migrate_local_logs(&folder.path, configuration, on)?;
+        return unused.check_rest();
     }
     folder.check()?;
+    unused.check_places()?;
     for log in &logs {
         if !folder.path.join(log).exists() {
             folder.adopt(log, data)?;
@@ -74,6 +91,7 @@ pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress
     }
     folder.check_no_local_log_is_left(data, configuration)?;
     migration::migrate_local_logs(&folder.path, configuration, on)?;
+    unused.check_rest()?;
     if let Some(warning) = private::exposure(&folder.path) {
         warn!("server: {warning}");
     }
@@ -131,7 +149,7 @@ impl DataFolder {
     }
 
     /// Looks for `log` in this box's former folders and moves it into the current one. If the log is not
-    /// found, warns about similar logs that might belong to this box.
+    /// found, fails if another box of this grid has it, and warns about others that might belong to this box.
     fn adopt(&self, log: &str, data: &Path) -> anyhow::Result<()> {
         let found = self.other_folders_with(log, data);
         let former = data.join(file_name_of(&self.on.to_string()));
@@ -150,6 +168,19 @@ impl DataFolder {
                 )
             }
             None => {
+                let file = self.owner.file.as_ref();
+                let is_of_grid = |owner: &Owner| file.is_some() && owner.file.as_ref() == file;
+                let of_grid = others.iter().filter(|found| found.owner.as_ref().is_some_and(is_of_grid));
+                if let Some(left) = of_grid.map(|found| found.path.join(log)).find(|left| has_data(left)) {
+                    bail!(
+                        "{} has the data of an agent that is now on this box, and would start empty: move \
+                         that folder into {}, or out of {} to start without it; or restore the box's address \
+                         and name",
+                        left.display(),
+                        self.path.display(),
+                        data.display()
+                    );
+                }
                 for found in others.iter().filter(|found| found.same_port || found.owner.is_none()) {
                     let (other, own) = (found.path.join(log), self.path.join(log));
                     warn!(
@@ -288,7 +319,7 @@ mod tests {
         );
         let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
         let on = on.parse().expect("an address");
-        prepare(data, &configuration, on).map_err(|error| format!("{error:#}"))?;
+        prepare(data, Path::new(""), &configuration, on).map_err(|error| format!("{error:#}"))?;
         let path = data.join(configuration.settings_of(on).folder_of(on)).join("chat-1.store/segment");
         Ok(fs::read_to_string(path).unwrap_or_default())
     }
@@ -347,7 +378,7 @@ mod tests {
         let prepare_on = |on: &str| {
             let text = format!(r#"{{"store": {{"type": "kvs", "replicas": 1, "boxes": ["{on}"]}}}}"#);
             let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
-            prepare(scratch.path(), &configuration, on.parse().expect("an address"))
+            prepare(scratch.path(), Path::new(""), &configuration, on.parse().expect("an address"))
         };
         let refused = prepare_on("127.0.0.2:4061").expect_err("refused").to_string();
         assert!(refused.contains("store.local has records of store: move it into"), "{refused}");

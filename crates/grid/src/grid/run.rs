@@ -109,7 +109,7 @@ pub fn run_box(
     }
     let control = open_control_port(&mut reactor, args, &configuration)?;
     // This process now holds the box's port, so no other process can be running the same box.
-    super::data::prepare(&data, &configuration, args.on)?;
+    super::data::prepare(&data, &args.file, &configuration, args.on)?;
     reactor.keep_logs_in(data);
     if let Some(tls) = configuration.settings_of(args.on).tls {
         reactor.use_tls(load_credentials(args.on, place.ip(), &tls, &args.file)?);

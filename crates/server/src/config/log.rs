@@ -81,7 +81,8 @@ impl Entry {
     }
 
     /// Whether the agent implements a log itself, so that it needs only a store from its box.
-    pub(crate) fn has_own_log(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_own_log(&self) -> bool {
         self.attrs.0.get(LOG_ATTR).is_some_and(|log| log == OWN)
     }
 

@@ -71,7 +71,7 @@ fn heir(service: &str, shard: u32) -> String {
 
 /// The shard that inherits the records of `agent`, if `agent` is `service` or one of its members. `agent` is
 /// an id in the escaped form used in file names.
-fn shard_of(agent: &str, service: &str) -> Option<u32> {
+pub(super) fn shard_of(agent: &str, service: &str) -> Option<u32> {
     let member = agent.strip_prefix(&file_name_of(service))?;
     if member.is_empty() {
         return Some(1);

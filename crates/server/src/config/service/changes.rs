@@ -39,6 +39,7 @@ impl Configuration {
         log_of: impl Fn(&AgentId) -> Option<LogStatus>,
         runs: impl Fn(BoxAddress) -> bool,
     ) -> Result<(), String> {
+        self.check_moved_agents(new, &runs)?;
         let mut before = self.services();
         if let Some(service) = before.keys().find(|service| new.has_local_log(service)) {
             return Err(format!("{service}: {OTHER_LOG}"));
@@ -64,6 +65,26 @@ impl Configuration {
                 check_positions(before, after)
                     .and_then(|()| check_holders(before, after, &log_of, &runs))
                     .map_err(|what| format!("{service}, shard {shard}: {what}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if so many of a log's separate entries leave their running boxes that its data stays behind.
+    fn check_moved_agents(&self, new: &Self, runs: impl Fn(BoxAddress) -> bool) -> Result<(), String> {
+        let moves = |id: &&AgentId| match (self.agents.get(*id), new.agents.get(*id)) {
+            (Some(old), Some(new)) => new.part().is_none() && old.on != new.on && runs(old.on),
+            _ => false,
+        };
+        for (id, entry) in self.agents.iter().filter(|(id, entry)| entry.part().is_none() && moves(id)) {
+            let is_left_behind = match &entry.log {
+                LogChoice::Local => true,
+                LogChoice::Replicated(_) if entry.is_on_jetstream() => false,
+                LogChoice::Replicated(log) => log.voters.iter().filter(moves).count() * 2 >= log.voters.len(),
+                LogChoice::None | LogChoice::Memory => false,
+            };
+            if is_left_behind {
+                return Err(format!("{id}: {LEFT_BEHIND}"));
             }
         }
         Ok(())
@@ -172,10 +193,7 @@ fn check_holders(
         Some(_) => {
             (holders.len() / 2 + 1, "no majority of these members would remain; \"drain\" their boxes first")
         }
-        None => (
-            1,
-            "the data would be left behind; stop that agent's box, and move the data folder to the new box",
-        ),
+        None => (1, LEFT_BEHIND),
     };
     if holders.is_empty() || left >= needed {
         return Ok(());
@@ -216,7 +234,9 @@ fn voters_of(log: &LogStatus) -> BTreeSet<&str> {
     log.members.iter().filter(|member| member.votes).map(|member| member.name.as_str()).collect()
 }
 
+const LEFT_BEHIND: &str =
+    "the data would be left behind; stop that agent's box, and move the data folder to the new box";
 const LOCAL_LOG: &str = "a local log can be converted only when its box starts; stop the boxes, \
     and restart them with the new file";
 const OTHER_LOG: &str = "records cannot be migrated to this kind of log, so it would begin empty; \
-                         if that is intended, stop the boxes and restart them with the new file";
+                         if that is intended, stop the boxes, move their data away, and restart them";

@@ -12,7 +12,8 @@ use rustix::process::Signal;
 use self::seaweed::Seaweed;
 use crate::server::boxes::Boxes;
 use crate::server::replicated::{MEMBERS, configuration_with, leader, start};
-use crate::support::{Finished, wait_until};
+use crate::server::small_disks::SmallDisks;
+use crate::support::{Finished, Run, wait_until};
 
 /// Checks that a command failed, and gave this reason.
 #[track_caller]
@@ -50,6 +51,13 @@ fn counters(boxes: &Boxes, ids: &[u16], name: &str) -> Vec<u64> {
 
 fn wait_for_upload(boxes: &Boxes, ids: &[u16]) {
     wait_until("all is uploaded", || counters(boxes, ids, "backup_lag_entries") == [0]);
+}
+
+fn wait_for_trouble(boxes: &Boxes, id: u16, text: &str) {
+    wait_until(text, || {
+        let status = boxes.control_session(id).ask("status");
+        status.contains("cannot write its backup") && status.contains(text)
+    });
 }
 
 pub(crate) fn lose(boxes: &mut Boxes, running: &[u16]) {
@@ -95,10 +103,10 @@ fn keys_come_back_at_a_chosen_moment_and_the_old_history_stays(store: &Seaweed) 
     let late = moment();
 
     for (at, city) in
-        [(format!("--at {early}"), "Sulmo"), (String::new(), "Athens"), (format!("--at {late}"), "Tomis")]
+        [(early.to_string(), "Sulmo"), ("end".to_owned(), "Athens"), (late.to_string(), "Tomis")]
     {
         lose(&mut boxes, &running);
-        boxes.ovid(&format!("backup restore grid.json {at}")).ok();
+        boxes.ovid(&format!("backup restore grid.json --at {at}")).ok();
         running = vec![0, 1, 2, 3];
         start(&mut boxes, &running);
         let mut client = boxes.attach(3, "client");
@@ -221,7 +229,7 @@ fn a_restore_to_a_time_before_resharding_names_the_number_of_shards() {
 
 /// The test simulates mounting the share by creating a symbolic link.
 #[test]
-fn the_backup_follows_a_share_that_is_mounted_late_or_replaced() {
+fn the_backup_waits_for_a_share_that_is_mounted_late_and_refills_an_emptied_one() {
     let attrs = r#"{"log": "local", "backup": {"to": "mnt/shop", "every_ms": 50}}"#;
     let mut boxes = Boxes::new(1, &format!(r#""a": {{"type": "ledger", "box": "{{0}}", "attrs": {attrs}}}"#));
     let folder = boxes.folder().to_owned();
@@ -243,13 +251,61 @@ fn the_backup_follows_a_share_that_is_mounted_late_or_replaced() {
     boxes.kill(0);
     mount("nothing");
     boxes.start(0, &[]);
-    append(&boxes, 2);
-    assert!(boxes.stderr_of(0).contains("check that the share is mounted"), "{}", boxes.stderr_of(0));
+    assert_eq!(boxes.attach(0, "a").ask("append 2"), "ok 2");
+    wait_for_trouble(&boxes, 0, "mount its share");
+    assert_eq!(fs::read_dir(folder.join("nothing/shop")).expect("listed").count(), 0);
     mount("share");
     append(&boxes, 3);
+    fs::rename(folder.join("share/shop/a"), folder.join("deleted")).expect("emptied");
+    append(&boxes, 4);
     assert!(boxes.stderr_of(0).contains("the destination was emptied or replaced"));
     lose(&mut boxes, &[0]);
     boxes.ovid("backup restore grid.json").ok();
     boxes.start(0, &[]);
     assert_eq!(boxes.attach(0, "a").ask("read 2"), "ok 2");
+}
+
+#[test]
+fn no_leader_writes_under_a_share_that_has_been_unmounted() {
+    let backup = r#", "backup": {"to": "share", "every_ms": 50}"#;
+    let mut boxes = Boxes::new(3, &configuration_with("ledger", backup, ""));
+    let share = boxes.folder().join("share");
+    let Some(disks) = SmallDisks::mount(std::slice::from_ref(&share), 1 << 20) else { return };
+    let mut unmount = disks.command(boxes.folder(), "umount");
+    boxes.use_disks(disks);
+    start(&mut boxes, &MEMBERS);
+    wait_for_upload(&boxes, &MEMBERS);
+    let has_seen_it = |id: &u16| boxes.data_of(*id).join(format!("s{id}.store/backup-destination")).exists();
+    wait_until("all members have seen the share", || MEMBERS.iter().all(has_seen_it));
+    unmount.args(["--lazy", "share"]).run().ok();
+    let first = leader(&boxes, &MEMBERS);
+    wait_for_trouble(&boxes, first, "share is not mounted");
+    boxes.kill(first);
+    let others: Vec<u16> = MEMBERS.into_iter().filter(|id| *id != first).collect();
+    wait_for_trouble(&boxes, leader(&boxes, &others), "share is not mounted");
+    assert_eq!(fs::read_dir(share).expect("listed").count(), 0);
+}
+
+#[test]
+fn a_restore_never_prefers_the_backup_of_empty_disks_unasked() {
+    let attrs = r#"{"log": "local", "backup": {"to": "copies", "every_ms": 50}}"#;
+    let mut boxes = Boxes::new(1, &format!(r#""a": {{"type": "ledger", "box": "{{0}}", "attrs": {attrs}}}"#));
+    for lines in [&["one", "two"][..], &["new"]] {
+        boxes.start(0, &[]);
+        for line in lines {
+            assert!(boxes.attach(0, "a").ask(&format!("append {line}")).starts_with("ok"));
+        }
+        wait_for_upload(&boxes, &[0]);
+        wait_until("it is restorable", || counters(&boxes, &[0], "backup_entry") == [lines.len() as u64]);
+        lose(&mut boxes, &[0]);
+    }
+    let refused = boxes.ovid("backup restore grid.json");
+    assert_refused(&refused, "has fewer entries than an earlier one");
+    for (advice, line) in refused.stderr.split("add --at ").skip(1).zip(["ok one", "ok new"]) {
+        let at = advice.split([';', '\n']).next().expect("a time");
+        boxes.ovid(&format!("backup restore grid.json --at {at}")).ok();
+        boxes.start(0, &[]);
+        assert_eq!(boxes.attach(0, "a").ask("read 1"), line);
+        lose(&mut boxes, &[0]);
+    }
 }

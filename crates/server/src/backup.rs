@@ -27,8 +27,8 @@
 //! - An upload or deletion may be interrupted after any object. Every restorable point in time stays
 //!   restorable until it expires.
 //! - A leader adds to a history only while the destination still has the objects that the leader wrote last.
-//!   If they are missing, the destination was emptied or replaced, for example by a mount, and the leader
-//!   selects a history again.
+//!   If they are missing, the destination was emptied or replaced, and the leader selects a history again,
+//!   unless a [`share`] has been unmounted.
 //! - A leader deletes objects only from histories whose folder name carries its own log's `<identity>`.
 
 mod bucket;
@@ -39,6 +39,7 @@ mod objects;
 mod protobuf;
 mod restore;
 mod retention;
+pub(crate) mod share;
 mod upload;
 
 pub(crate) use self::bucket::Bucket;

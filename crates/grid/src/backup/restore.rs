@@ -103,7 +103,9 @@ pub(super) fn restore(
             !missing.is_empty(),
             "no box on this machine hosts one of the selected logs; choose a box with --box"
         );
-        write(&args.moment.plans(logs)?, &folders, registry)?;
+        let plans = args.moment.plans(logs)?;
+        args.moment.check_choice(&plans)?;
+        write(&plans, &folders, registry)?;
     }
     missing.iter().try_for_each(|folder| folder.finish())?;
     let mut lines: Vec<String> =
@@ -214,6 +216,24 @@ impl MomentArgs {
         Ok(Plan { log, history: history.with_context(|| log.title())?, at })
     }
 
+    /// Fails if the user has not chosen between the latest history and a longer one. The backup does not show
+    /// whether its servers went back on purpose or started with empty disks.
+    fn check_choice(&self, plans: &[Plan<'_>]) -> anyhow::Result<()> {
+        for Plan { log, history, at } in plans.iter().filter(|_| self.at.is_none() && self.history.is_empty())
+        {
+            if let Some(other) = log.longer_history(history) {
+                bail!(
+                    "the latest backup of {} has fewer entries than an earlier one: if its servers have \
+                     started with empty disks, add --at {}; for the latest state, add --at {}",
+                    log.backup.log(),
+                    other.until(),
+                    history.until().min(*at)
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// Returns warnings for the user about the plans for one service's shards.
     fn notes(&self, shards: &[Plan<'_>]) -> anyhow::Result<Vec<String>> {
         let mut notes = Vec::new();
@@ -222,8 +242,7 @@ impl MomentArgs {
             if until < *at && *at != Moment::END {
                 notes.push(format!("the backup of {name} has no data between {until} and {at}"));
             }
-            let is_longer = |other: &&History| other.from().is_some() && other.last() > history.last();
-            if let Some(other) = log.histories.iter().rfind(is_longer).filter(|_| self.at.is_none()) {
+            if let Some(other) = log.longer_history(history).filter(|_| self.at.is_none()) {
                 let (id, until) = (other.id, other.until());
                 notes.push(format!("history {id} of {name} has more entries; --at {until} restores it"));
             }
@@ -252,6 +271,10 @@ impl Log<'_> {
     /// Whether `next` is a higher-numbered shard of the same service.
     fn is_followed_by(&self, next: &Self) -> bool {
         self.backup.name == next.backup.name && self.backup.shard < next.backup.shard
+    }
+
+    fn longer_history(&self, than: &History) -> Option<&History> {
+        self.histories.iter().rfind(|other| other.from().is_some() && other.last() > than.last())
     }
 
     /// The voters of a replicated log.

@@ -8,18 +8,17 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use bytes::Bytes;
-use log::warn;
-use ovid_agent::private;
 
-use self::folder::Folder;
+pub(super) use self::folder::folder_of;
+use self::folder::{Folder, Identity};
 use crate::config::BackupDestination;
 
 /// Blocking access to the objects of one log. Object names are relative to the log's folder.
 pub struct Bucket {
     store: Box<dyn Store>,
-    /// If the backup is in a folder: the configured path, and the path that it resolved to when the bucket
+    /// If the backup is in a folder: the configured path, and the folder that was there when the bucket
     /// was opened.
-    folder: Option<(PathBuf, PathBuf)>,
+    folder: Option<(PathBuf, Identity)>,
     /// Fault injection: how many more writes and deletions will succeed.
     #[cfg(test)]
     pub(super) changes_left: std::cell::Cell<usize>,
@@ -44,15 +43,6 @@ pub(super) trait Store: Send + Sync {
 }
 
 impl Bucket {
-    /// Creates the backup folder, and warns if others can read its backups. Does nothing for S3.
-    pub(crate) fn prepare(place: &BackupDestination) -> anyhow::Result<()> {
-        let BackupDestination::Folder(path) = place else { return Ok(()) };
-        if let Some(warning) = private::exposure(path) {
-            warn!("backup: {warning}");
-        }
-        private::create_folders(path).with_context(|| format!("cannot create the folder {place}"))
-    }
-
     /// Opens the bucket without sending a request. `env_var` looks up an environment variable.
     pub(crate) fn open(
         place: &BackupDestination,
@@ -61,10 +51,9 @@ impl Bucket {
     ) -> anyhow::Result<Self> {
         match place {
             BackupDestination::Folder(path) => {
-                let real = path.read_dir().and_then(|_| path.canonicalize());
-                let real = real.with_context(|| format!("cannot read the folder {place}"))?;
-                let store = Box::new(Folder::new(&real, log));
-                Ok(Self { folder: Some((path.clone(), real)), ..Self::of(store) })
+                let store = path.read_dir().and_then(|_| Folder::new(&path.canonicalize()?, log));
+                let store = store.with_context(|| format!("cannot read the folder {place}"))?;
+                Ok(Self { folder: Some((path.clone(), store.destination)), ..Self::of(Box::new(store)) })
             }
             BackupDestination::S3 { bucket, prefix } => s3::open(bucket, prefix, log, env_var)
                 .map(Self::of)
@@ -104,7 +93,7 @@ impl Bucket {
 
     /// Whether the configured path no longer leads to the folder that was opened.
     pub(super) fn has_moved(&self) -> bool {
-        self.folder.as_ref().is_some_and(|(path, real)| !path.canonicalize().is_ok_and(|now| now == *real))
+        self.folder.as_ref().is_some_and(|(path, identity)| !identity.is_at(path))
     }
 
     /// Reads objects in order, prefetching a few at a time.

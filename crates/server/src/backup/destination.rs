@@ -1,5 +1,4 @@
-//! Detects that the destination of a backup has been emptied or replaced. Writes alone do not reveal this: if
-//! a network share is not mounted, they succeed in its empty mount point.
+//! Detects that the destination of a backup has been emptied or replaced. Writes alone do not reveal this.
 
 use anyhow::ensure;
 use thiserror::Error;
@@ -9,7 +8,7 @@ use super::{Bucket, Moment, objects};
 
 /// The destination was emptied or replaced. After this error, the upload's next step selects a history again.
 #[derive(Debug, Error)]
-#[error("the destination was emptied or replaced, perhaps by a mount or unmount; uploading the missing data")]
+#[error("the destination was emptied or replaced, perhaps by a mount or unmount")]
 pub(crate) struct DestinationChanged;
 
 /// Objects that the upload has written or listed. If one of them is missing, the destination has changed.

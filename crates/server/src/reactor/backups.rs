@@ -17,7 +17,7 @@ use ovid_store::{LogStore, StoreError};
 
 use super::disk::{Disk, DiskAccess};
 use crate::backup::{
-    Bucket, CommitTimes, DestinationChanged, LogType, Moment, Position, Source, Upload, UploadSettings,
+    Bucket, CommitTimes, DestinationChanged, LogType, Moment, Position, Source, Upload, UploadSettings, share,
 };
 use crate::config::{Backup, BackupDestination};
 use crate::server::{BackedUp, BackupStatus, LogId, LogIndexes, Server};
@@ -45,6 +45,8 @@ struct Watched {
     thread: Option<UploadThread>,
     /// Whether `Server::visit_backups` visited this log in the current turn.
     is_listed: bool,
+    /// The destination that this member has looked at as a follower.
+    noted: Option<BackupDestination>,
 }
 
 #[derive(Debug, Default)]
@@ -58,6 +60,8 @@ struct Shared {
     /// The time at which the upload thread started. As long as the backup's last entry is unknown, lag is
     /// measured from this time.
     started: Moment,
+    /// When the upload's current step began, unless it pauses.
+    step_began: Option<Moment>,
     status: BackupStatus,
 }
 
@@ -124,6 +128,9 @@ impl Watched {
         // Only one upload thread per log may run at a time, because the log has only one snapshot reader for
         // backups, and only one marker that protects entries from compaction until they are uploaded.
         let may_start = !self.thread.as_ref().is_some_and(is_current) && self.end_thread();
+        if may_start && indexes.leads.is_none() && indexes.committed > 0 {
+            self.note_destination(log, disk);
+        }
         let mut shared = lock(&self.shared);
         shared.times.note(indexes.committed, now);
         let term = indexes.leads?;
@@ -146,6 +153,19 @@ impl Watched {
         Some(shared.status())
     }
 
+    /// Lets a follower see the destination once, so that it notices an unmounted share when it comes to lead.
+    /// Only a leader reports errors.
+    fn note_destination(&mut self, log: &BackedUp, disk: &Disk) {
+        let BackupDestination::Folder(to) = &log.backup.to else { return };
+        if self.noted.as_ref() != Some(&log.backup.to) {
+            self.noted = Some(log.backup.to.clone());
+            let (to, name, disk) = (to.clone(), log.backup.log(), disk.access(log.log));
+            let _ = thread::Builder::new().name("backup".into()).spawn(move || {
+                disk.run(|store| Ok(store.path().to_owned())).map(|folder| share::check(&to, &name, &folder))
+            });
+        }
+    }
+
     /// Tells the thread to exit. Returns whether it has exited.
     fn end_thread(&mut self) -> bool {
         self.thread.take_if(|thread| {
@@ -157,11 +177,20 @@ impl Watched {
 }
 
 impl Shared {
+    fn begin_step(&mut self) {
+        self.step_began = Some(self.position.now);
+    }
+
     fn status(&self) -> BackupStatus {
         let (now, entry) = (self.position.now, self.status.entry.unwrap_or(0));
         let oldest = if self.status.entry.is_some() { self.times.of(entry + 1) } else { Some(self.started) };
         let lag_ms = oldest.map_or(0, |at| now.since(at));
-        BackupStatus { lag_entries: self.committed.saturating_sub(entry), lag_ms, ..self.status.clone() }
+        let lag_entries = self.committed.saturating_sub(entry);
+        let mut status = BackupStatus { lag_entries, lag_ms, ..self.status.clone() };
+        if self.step_began.is_some_and(|began| now.since(began) >= STEP_MS_MAX) {
+            status.trouble.get_or_insert_with(|| "the destination does not respond".to_owned());
+        }
+        status
     }
 }
 
@@ -176,6 +205,7 @@ impl Uploader {
     fn run(&self, last: u64, finish: &Receiver<()>) {
         let (mut upload, mut bucket, mut failures, mut is_finishing) = (None, None, 0, false);
         loop {
+            lock(&self.shared).begin_step();
             let step = std::panic::AssertUnwindSafe(|| self.step(&mut upload, &mut bucket, last));
             // Catch panics: if the thread died silently, the status would still look healthy.
             let result =
@@ -212,11 +242,18 @@ impl Uploader {
             Some(upload) => upload,
             None => upload.insert(self.new_upload(last)?),
         };
-        let open = || Bucket::prepare(&self.of.backup.to).and_then(|()| open_backup(&self.of.backup));
-        let opened = bucket.take().map_or_else(open, Ok)?;
+        let opened = bucket.take().map_or_else(|| self.open(), Ok)?;
         let has_more = upload.step(&opened, self)?;
         *bucket = Some(opened);
         Ok(has_more)
+    }
+
+    fn open(&self) -> anyhow::Result<Bucket> {
+        let backup = &self.of.backup;
+        if let BackupDestination::Folder(to) = &backup.to {
+            share::prepare(to, &backup.log(), &self.on_disk(|store| Ok(store.path().to_owned()))?)?;
+        }
+        open_backup(backup)
     }
 
     fn new_upload(&self, last: u64) -> anyhow::Result<Upload> {
@@ -247,6 +284,7 @@ impl Uploader {
             _ => {}
         }
         let mut shared = lock(&self.shared);
+        shared.step_began = None;
         shared.status.trouble = error.map(|error| format!("{error:#}"));
         shared.status.failures += u64::from(error.is_some());
         if let Some(entry) = restorable {
@@ -284,6 +322,24 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 const OBJECT_BYTES: usize = 4 << 20;
 /// The polling interval while a new leader waits for its first commit.
 const FIRST_COMMIT_POLL: Duration = Duration::from_millis(50);
+/// A share that hangs never returns an error. A step writes only a few objects.
+const STEP_MS_MAX: u64 = 30_000;
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// How long the final uploads may take at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_that_hangs_counts_as_failing() {
+        let mut shared = Shared::default();
+        shared.begin_step();
+        let is_failing = [STEP_MS_MAX - 1, STEP_MS_MAX].map(|ms| {
+            shared.position.now = Moment(ms);
+            shared.status().trouble.is_some()
+        });
+        assert_eq!(is_failing, [false, true]);
+    }
+}

@@ -7,6 +7,7 @@
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -17,18 +18,44 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use super::Store;
 
 /// The folder of one log. It exists only while it has objects.
-pub(super) struct Folder(PathBuf);
+pub(super) struct Folder {
+    path: PathBuf,
+    /// The folder above it.
+    pub(super) destination: Identity,
+}
+
+/// Tells a folder from another that takes its place, as in a mount or unmount.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Identity {
+    device: u64,
+    inode: u64,
+}
+
+impl Identity {
+    fn of(path: &Path) -> io::Result<Self> {
+        path.metadata().map(|it| Self { device: it.dev(), inode: it.ino() })
+    }
+
+    pub(super) fn is_at(self, path: &Path) -> bool {
+        Self::of(path).is_ok_and(|now| now == self)
+    }
+}
+
+/// The path of a log's folder.
+pub(in crate::backup) fn folder_of(destination: &Path, log: &str) -> PathBuf {
+    destination.join(match log {
+        "." | ".." => log.replace('.', "%2E"),
+        _ => utf8_percent_encode(log, ESCAPED).to_string(),
+    })
+}
 
 impl Folder {
-    pub(super) fn new(destination: &Path, log: &str) -> Self {
-        Self(destination.join(match log {
-            "." | ".." => log.replace('.', "%2E"),
-            _ => utf8_percent_encode(log, ESCAPED).to_string(),
-        }))
+    pub(super) fn new(destination: &Path, log: &str) -> io::Result<Self> {
+        Ok(Self { path: folder_of(destination, log), destination: Identity::of(destination)? })
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let path = self.0.join(name);
+        let path = self.path.join(name);
         let (mut file, staged) = self.stage(name)?;
         let written = file.write_all(bytes).and_then(|()| file.sync_all());
         written.and_then(|()| fs::rename(&staged, &path)).inspect_err(|_| drop(fs::remove_file(&staged)))?;
@@ -39,7 +66,10 @@ impl Folder {
     fn stage(&self, name: &str) -> io::Result<(File, PathBuf)> {
         let mut number = 1;
         for _ in 0..ATTEMPTS_MAX {
-            let path = self.0.join(format!("{name}#{number}"));
+            if !self.path.parent().is_some_and(|parent| self.destination.is_at(parent)) {
+                return Err(io::Error::other("the destination has been unmounted, moved or replaced"));
+            }
+            let path = self.path.join(format!("{name}#{number}"));
             match private::file().create_new(true).open(&path) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
                 Err(error) if error.kind() == ErrorKind::NotFound => create_parents(&path)?,
@@ -51,10 +81,10 @@ impl Folder {
 
     /// Removes an object, and any parent folders that become empty.
     fn remove(&self, name: &str) -> io::Result<()> {
-        let path = self.0.join(name);
+        let path = self.path.join(name);
         if unless_missing(fs::remove_file(&path))?.is_some() {
             sync_parent(&path)?;
-            for folder in path.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.0)) {
+            for folder in path.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.path)) {
                 if fs::remove_dir(folder).is_err() {
                     break;
                 }
@@ -70,7 +100,7 @@ impl Store for Folder {
     }
 
     fn get(&self, names: &[String]) -> Vec<anyhow::Result<Option<Bytes>>> {
-        let read = |name| unless_missing(fs::read(self.0.join(name)).map(Bytes::from));
+        let read = |name| unless_missing(fs::read(self.path.join(name)).map(Bytes::from));
         names.iter().map(|name| read(name).context("cannot read objects")).collect()
     }
 
@@ -78,7 +108,7 @@ impl Store for Folder {
         for name in names {
             // Open the file, which forces an NFS client to contact the server. A `stat` could be answered
             // from the client's cache.
-            if unless_missing(File::open(self.0.join(name))).context("cannot read objects")?.is_none() {
+            if unless_missing(File::open(self.path.join(name))).context("cannot read objects")?.is_none() {
                 return Ok(false);
             }
         }
@@ -86,7 +116,7 @@ impl Store for Folder {
     }
 
     fn folders(&self) -> anyhow::Result<Vec<String>> {
-        let found = entries(&self.0, |_| true).context("cannot list objects")?;
+        let found = entries(&self.path, |_| true).context("cannot list objects")?;
         let mut names: Vec<_> =
             found.into_iter().filter(|(_, it)| it.is_dir()).map(|(name, _)| name).collect();
         names.sort();
@@ -105,7 +135,7 @@ impl Store for Folder {
                 && after.is_none_or(|after| after < name)
                 && before.is_none_or(|before| name < before)
         };
-        for (name, metadata) in entries(&self.0.join(folder), is_wanted).context("cannot list objects")? {
+        for (name, metadata) in entries(&self.path.join(folder), is_wanted).context("cannot list objects")? {
             if metadata.is_file() {
                 visit(&name, metadata.len());
             }
@@ -190,7 +220,7 @@ mod tests {
             let files = LocalFileSystem::new_with_prefix(root.path()).unwrap();
             let former =
                 S3::new(PrefixStore::new(files, ObjectPath::from_iter([PathPart::from(log)]))).unwrap();
-            let folder = Folder::new(root.path(), log);
+            let folder = Folder::new(root.path(), log).unwrap();
             let names = ["h/entries/1", "h/entries/2"].map(str::to_owned);
             former.put(&names[0], b"old".into()).unwrap();
             folder.put(&names[1], b"newer".into()).unwrap();
@@ -211,7 +241,7 @@ mod tests {
     #[test]
     fn an_unfinished_object_is_neither_listed_nor_overwritten() {
         let root = tempfile::tempdir().unwrap();
-        let folder = Folder::new(root.path(), "log");
+        let folder = Folder::new(root.path(), "log").unwrap();
         let (mut file, staged) = folder.stage("h/entries/1").unwrap();
         file.write_all(b"ha").unwrap();
         assert_eq!(list(&folder, None, None), []);

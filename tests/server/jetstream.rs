@@ -51,6 +51,9 @@ impl Nats {
     pub(crate) fn log(&self, stream: &str, more: &Value) -> Value {
         let mut table =
             json!({"servers": [format!("nats://127.0.0.1:{}", self.port)], "stream": stream, "replicas": 1});
+        if more.get("sync").is_none() {
+            table["monitors"] = json!([format!("http://127.0.0.1:{}", self.monitor_port)]);
+        }
         table.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
         json!({"jetstream": table})
     }
@@ -123,7 +126,7 @@ fn records_survive_kills_an_emptied_disk_and_a_purged_and_a_deleted_stream() {
 fn a_server_is_refused_until_it_syncs() {
     let Some(mut nats) = Nats::find() else { return };
     nats.start("jetstream { store_dir: data }");
-    let log = nats.log("s", &json!({"monitors": [format!("http://127.0.0.1:{}", nats.monitor_port)]}));
+    let log = nats.log("s", &json!({}));
     let mut boxes = Boxes::new(1, &ledger("a", 0, &log));
     boxes.start(0, &[]);
     let mut session = await_status(&boxes, 0, "a", "it needs `sync_interval: always`");

@@ -97,7 +97,15 @@ impl JetStreamChoice {
                 "are used to check that the servers sync to disk, but \"sync\" is false; remove one of the two",
             ));
         }
-        Ok(Some(Self { authority: authority_of(table, &settings)?, settings, login: login_of(table)? }))
+        let (authority, login) = (authority_of(table, &settings)?, login_of(table)?);
+        if settings.needs_sync && settings.monitors.is_empty() {
+            return Err(in_table(
+                "monitors",
+                "are needed to check that NATS syncs before it acknowledges, which it does not by default; \
+                 list them, or set \"sync\": false to accept that a power failure may lose writes",
+            ));
+        }
+        Ok(Some(Self { settings, authority, login }))
     }
 
     /// Builds the credentials, reading the secret from `environment`.
@@ -230,7 +238,8 @@ mod tests {
     use crate::config::{Format, read};
 
     fn attrs() -> Value {
-        json!({"log": {"jetstream": {"servers": ["nats://127.0.0.1"], "stream": "store"}}})
+        let (servers, monitors) = (["nats://127.0.0.1"], ["http://127.0.0.1:8222"]);
+        json!({"log": {"jetstream": {"servers": servers, "stream": "store", "monitors": monitors}}})
     }
 
     fn checked(entries: &Value) -> Result<Configuration, String> {
@@ -270,6 +279,7 @@ mod tests {
             ("replicas", json!(6)),
             ("max_bytes", json!(1000)),
             ("monitors", json!(["127.0.0.1:8222"])),
+            ("monitors", json!([])),
             ("authority", json!("ca.pem")),
             ("password", json!("sesame")),
             ("token_env", json!("open sesame")),

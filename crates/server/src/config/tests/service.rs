@@ -186,7 +186,7 @@ fn changes_that_would_leave_data_behind_are_refused() {
     let local =
         |boxes: &str| store(&format!(r#""shards": 2, "boxes": [{boxes}], "attrs": {{"log": "local"}}"#));
     let streamed = |replicas: u32, boxes: &str| {
-        let log = r#"{"jetstream": {"servers": ["nats://127.0.0.1:4222"], "stream": "s"}}"#;
+        let log = r#"{"jetstream": {"servers": ["nats://127.0.0.1:4222"], "stream": "s", "sync": false}}"#;
         store(&format!(
             r#""replicas": {replicas}, "shards": 2, "boxes": [{boxes}], "attrs": {{"log": {log}}}"#
         ))

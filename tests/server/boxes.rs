@@ -131,6 +131,10 @@ impl Boxes {
         self.running.remove(&id).expect("the box was started");
     }
 
+    pub(crate) fn process(&self, id: u16) -> &Process {
+        &self.running[&id]
+    }
+
     /// A connection to the control port of box `id`.
     pub(crate) fn control_session(&self, id: u16) -> Master {
         Master::connect(self.master_base + id)

@@ -1,5 +1,6 @@
 //! Tests the status page of a box in a real browser.
 
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::server::boxes::Boxes;
@@ -31,6 +32,27 @@ fn the_page_reports_problems_and_their_recovery() {
         metrics.as_str().expect("text").contains("\novid_log_leader_known{agent=\"a\",type=\"kvs\"} 1\n")
     );
     assert_eq!(browser.problems(), Vec::<Value>::new());
+
+    // The observer sees every state of the page, however slowly this test asks.
+    browser.evaluate(
+        "window.wrong = []; new MutationObserver(() => {
+            const [boxes, logs] = ['boxes', 'logs'].map((id) => document.getElementById(id).textContent);
+            const isStale = document.documentElement.classList.contains('stale');
+            if ((boxes.includes('silent') || isStale) && logs.includes('survives 1')) wrong.push(logs);
+        }).observe(document.documentElement, {subtree: true, childList: true, attributes: true}); 0",
+    );
+    for (frozen, selector, sign) in [([1, 2], "#logs", "no leader"), ([0, 1], "#lost", "No connection")] {
+        wait_until("a failure is tolerated", || browser.text("#logs").contains("survives 1 more failure"));
+        for id in frozen {
+            boxes.process(id).signal(Signal::STOP);
+        }
+        wait_until(sign, || browser.text(selector).contains(sign));
+        assert!(!browser.text("#logs").contains("survives 1"));
+        assert_eq!(browser.evaluate("wrong"), serde_json::json!([]));
+        for id in frozen {
+            boxes.process(id).signal(Signal::CONT);
+        }
+    }
 
     boxes.kill(2);
     wait_until("the box is reported as missing", || {

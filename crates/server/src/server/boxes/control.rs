@@ -85,7 +85,7 @@ impl Core<BoxRole> {
         BoxStatus {
             address: role.address.to_string(),
             uptime_ms: milliseconds(now.since(self.started)),
-            agents: role.agents(self),
+            agents: role.agents(self, now),
             boxes: self
                 .links
                 .roster()
@@ -106,7 +106,7 @@ impl Core<BoxRole> {
 }
 
 impl BoxRole {
-    fn agents(&self, core: &Core<Self>) -> Vec<AgentStatus> {
+    fn agents(&self, core: &Core<Self>, now: Time) -> Vec<AgentStatus> {
         let here = self.directory.peers().filter(|peer| self.directory.home(*peer) == Home::Here);
         let status = |peer: Peer| {
             let hosted = core.agents.get(peer)?;
@@ -124,7 +124,7 @@ impl BoxRole {
                 counters,
                 about: trouble.clone().or_else(|| hosted.agent.about()),
                 trouble,
-                log: hosted.agent.log_status(),
+                log: hosted.agent.log_status().map(|log| core.without_silent_members(log, now)),
                 ports: core
                     .connections
                     .ports_of(peer)

@@ -4,15 +4,16 @@
 //! an earlier version drops that frame, because no agent has its name.
 
 use bytes::Bytes;
-use ovid_agent::Port;
 use ovid_agent::grid::ServerId;
 use ovid_agent::health::{Problem, ProblemKind, Report};
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::wire::frame;
+use ovid_agent::{LogStatus, Port};
 use serde::Serialize;
 
 use super::BoxRole;
+use super::directory::Home;
 use crate::config::Configuration;
 use crate::server::PeerState;
 use crate::server::core::{Core, Role as _};
@@ -64,6 +65,23 @@ impl Core<BoxRole> {
             let bytes = frame(DIGEST_NAME, DIGEST_NAME, Port(1), self.role.digests.own.as_bytes());
             self.links.send_to(to, bytes, now, &mut self.outputs);
         }
+    }
+
+    /// A frozen box keeps its links, so a log counts on its members for seconds. The heartbeats of the boxes
+    /// reveal it sooner, and to followers too.
+    pub(super) fn without_silent_members(&self, mut log: LogStatus, now: Time) -> LogStatus {
+        let Some(tolerance) = &mut log.failure_tolerance else { return log };
+        let directory = &self.role.directory;
+        for member in log.members.iter_mut().filter(|member| member.reachable) {
+            if let Some(Home::Box(other)) = directory.find(&member.name).map(|peer| directory.home(peer))
+                && self.links.peer_state(other, now).0 != PeerState::Alive
+            {
+                let has_counted = member.votes && !member.behind && !member.disk_full && !member.differs();
+                *tolerance = tolerance.saturating_sub(has_counted.into());
+                member.reachable = false;
+            }
+        }
+        log
     }
 
     pub(super) fn report(&self, now: Time) -> BoxReport {

@@ -9,11 +9,16 @@ const RECENT_MS = 60_000;
 const QUEUED_BYTES_MAX = 16 * 1024 * 1024;
 /** The grace period after startup, while a box is still connecting to the others. */
 const START_MS = 5000;
+/** If no status arrives for this long, the box itself may be one of the failures that its logs survive. */
+const FRESH_MS = 1500;
 
 /** The configured boxes, by address. */
 let boxes = new Map();
 /** The statuses of the last minute, oldest first. */
 let past = [];
+/** Whether the last status is recent, and the timer that ends this. */
+let isFresh = false;
+let freshTimer = 0;
 
 function remember(status) {
   // Counters start at 0 again after a restart.
@@ -83,17 +88,6 @@ function checkBox(box, status, add) {
   }
 }
 
-/** The state of the box that hosts an agent, unless that is this box. */
-function boxOf(agent, status) {
-  const address = placeOf(agent);
-  return status.boxes.find((box) => box.address === address);
-}
-
-/** Whether a log member is responsive. A link alone is not enough, because a frozen box keeps its link. */
-function answers(member, status) {
-  return member.reachable && boxOf(member.name, status)?.state !== "suspected";
-}
-
 function checkTraffic(status, add) {
   const minute = (name) => growth((from) => from[name], RECENT_MS).grown;
   if (status.bytes_queued > QUEUED_BYTES_MAX) {
@@ -136,9 +130,7 @@ function show(status) {
   const own = { address: status.box, state: "alive", since_ms: status.uptime_ms, isOwn: true };
   const others = [own, ...status.boxes].sort(byName((box) => box.address));
   fill(byId("boxes"), others, (box) => box.address, makeBox, showBox);
-  const members = status.agents.filter((agent) => agent.log);
-  byId("logs-section").hidden = !members.length;
-  fill(byId("logs"), members, (agent) => agent.id, makeLog, showLog);
+  showLogs(status);
   showTraffic(status);
   byId("agents-section").hidden = !status.agents.length;
   fill(byId("agents"), status.agents, (agent) => agent.id, makeAgent, showAgent);
@@ -186,6 +178,12 @@ function placeOf(agent) {
   return [...boxes.values()].find((box) => box.agents.includes(agent))?.address;
 }
 
+function showLogs(status) {
+  const members = status.agents.filter((agent) => agent.log);
+  byId("logs-section").hidden = !members.length;
+  fill(byId("logs"), members, (agent) => agent.id, makeLog, showLog);
+}
+
 function makeLog() {
   const head = ["member", "box", "state", "behind by"].map((name) => make("th", { scope: "col" }, name));
   const table = make("table", { className: "wide" }, make("thead", {}, make("tr", {}, ...head)), make("tbody"));
@@ -197,7 +195,8 @@ function showLog(element, agent) {
   const [line, table] = element.children;
   setState(line.firstChild, log.leader ? "good" : "bad", log.leader ? `${log.leader} leads` : "no leader");
   const changing = log.changing ? ", members are being changed" : "";
-  const spare = log.failure_tolerance === undefined ? "" : `, survives ${plural(log.failure_tolerance, "more failure")}`;
+  const isKnown = isFresh && log.leader && log.failure_tolerance !== undefined;
+  const spare = isKnown ? `, survives ${plural(log.failure_tolerance, "more failure")}` : "";
   const role = log.role === "leader" ? "" : `, ${agent.id} is ${log.role}`;
   setText(line.lastChild, `term ${log.term}, ${plural(log.committed, "entry", "entries")} committed${role}${changing}${spare}`);
   const make4 = () => make("tr", {}, make("td"), make("td"), make("td", {}, make("span")), make("td", { className: "number" }));
@@ -211,8 +210,7 @@ function showMember(row, member, log) {
   setText(name, member.name);
   setLink(at, on ?? "", boxes.get(on)?.page);
   const role = member.name === log.leader ? "leader" : member.votes ? "voter" : "no vote";
-  const isHere = answers(member, past.at(-1));
-  setState(state.firstChild, isHere ? "good" : "bad", isHere ? role : "no answer");
+  setState(state.firstChild, member.reachable ? "good" : "bad", member.reachable ? role : "no answer");
   // Only the leader knows the other members' progress.
   const missing = log.last - member.stored;
   setText(behind, member.stored === undefined ? "" : missing > 0 ? plural(missing, "entry", "entries") : "up to date");
@@ -279,6 +277,12 @@ follow("/events", "this box", {
   },
   status(status) {
     remember(status);
+    isFresh = true;
     show(status);
+    clearTimeout(freshTimer);
+    freshTimer = setTimeout(() => {
+      isFresh = false;
+      showLogs(status);
+    }, FRESH_MS);
   },
 });

@@ -5,9 +5,11 @@ use std::io::Read as _;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::server::backups::{lose, moment};
+use crate::server::backups::{assert_refused, lose, moment};
 use crate::server::boxes::Boxes;
-use crate::support::{Finished, Run, free_ports, http, localhost, ovid, wait_for, wait_until};
+use crate::support::{
+    Finished, Run, find_program, free_ports, http, localhost, ovid, skip, wait_for, wait_until,
+};
 
 /// A store with a client port on each of `n` boxes, starting at `port`.
 fn store(n: u16, port: u16, more: &str) -> String {
@@ -78,6 +80,78 @@ fn a_quota_warns_before_it_is_a_problem_and_deleting_ends_both() {
     wait_for_problem(&boxes, "has reached its limit of 2000 stored bytes");
     wait_until("the keys are deleted", || kv(port, "DELETE", "k?recurse").is_some());
     assert!(!wait_for_health(&boxes).contains("limit"));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_hanging_disk_is_a_problem_for_a_local_log() {
+    if find_program(&["strace"]).is_none() {
+        return skip("`strace` is not installed");
+    }
+    let mut boxes = Boxes::new(1, r#""a": {"type": "ledger", "box": "{0}", "attrs": {"log": "local"}}"#);
+    boxes.start(0, &[]);
+    let (mut session, pid) = (boxes.attach(0, "a"), boxes.process(0).id());
+    wait_for_health(&boxes);
+    let arguments = format!("-f -qq -o /dev/null -e inject=fsync,fdatasync:delay_enter=600s -p {pid}");
+    let tracer = Command::new("strace").args(arguments.split(' ')).start();
+    wait_until("all threads are traced", || {
+        let mut threads = fs::read_dir(format!("/proc/{pid}/task")).expect("listed").flatten();
+        threads.all(|it| {
+            fs::read_to_string(it.path().join("status")).is_ok_and(|it| !it.contains("TracerPid:\t0"))
+        })
+    });
+    session.send("append late");
+    wait_for_problem(&boxes, "a has been waiting for its disk for seconds");
+    drop(tracer);
+    assert_eq!(session.answer(), "ok 1");
+    wait_for_health(&boxes);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_replicas_of_a_machine_share_a_default_quota_that_fits_its_memory() {
+    let quota = |shards: u64| {
+        let mut boxes = Boxes::new(
+            1,
+            &format!(r#""s": {{"type": "kvs", "replicas": 1, "shards": {shards}, "boxes": ["{{0}}"]}}"#),
+        );
+        boxes.start(0, &[]);
+        wait_for("the store has a quota", || {
+            boxes.control_session(0).status()["agents"][0]["counters"]["quota_bytes"]
+                .as_u64()
+                .filter(|it| *it > 0)
+        })
+    };
+    let (whole, memory) = (quota(1), rustix::system::sysinfo());
+    assert!(whole <= memory.totalram * u64::from(memory.mem_unit) / 3);
+    assert_eq!(quota(2), whole / 2);
+}
+
+#[test]
+fn boxes_and_agents_cannot_change_places_and_leave_their_data_behind() {
+    let agent =
+        |id, on| format!(r#""{id}": {{"type": "ledger", "box": "{{{on}}}", "attrs": {{"log": "local"}}}}"#);
+    let entries = |one, other| {
+        let store =
+            format!(r#""s": {{"type": "kvs", "replicas": 2, "boxes": ["{{{one}}}", "{{{other}}}"]}}"#);
+        format!("{store}, {}", agent("t", 0))
+    };
+    let mut boxes = Boxes::new(2, &entries(0, 1));
+    (0..2).for_each(|id| boxes.start(id, &[]));
+    assert_eq!(boxes.attach(0, "s@1").ask("put city Tomis"), "ok");
+    boxes.write(2, &entries(0, 1).replace(&agent("t", 0), &agent("t", 1)));
+    assert_refused(&boxes.ovid("grid reload grid.json"), "t: the data would be left behind");
+    (0..2).for_each(|id| boxes.kill(id));
+    boxes.write(2, &entries(1, 0));
+    for id in 0..2 {
+        assert_refused(
+            &boxes.ovid(&format!("grid run grid.json {}", boxes.address(id))),
+            "restore the order",
+        );
+    }
+    boxes.write(2, &entries(0, 1));
+    (0..2).for_each(|id| boxes.start(id, &[]));
+    assert_eq!(boxes.attach(0, "s@1").ask("get city"), "value Tomis");
 }
 
 #[test]

@@ -374,6 +374,10 @@ impl Agent for Kvs {
         vitals.limit("waiting requests", self.waiting.len(), WAITING_MAX);
     }
 
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        self.quota.fit_to(vitals.memory_share);
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         vec![
             ("records", self.state.applied().0),

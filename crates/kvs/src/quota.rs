@@ -22,9 +22,14 @@ use super::state::State;
 /// The prefix of every refusal message.
 pub(super) const FULL: &str = "the store is full: ";
 
-#[derive(Debug)]
+/// Leaves room for the rows on their way to the disk, for caches, and for the allocator's waste.
+const MEMORY_PER_STORED_BYTE: u64 = 3;
+
+#[derive(Debug, Default)]
 pub(super) struct Quota {
+    /// The configured quota, or else the one that fits the memory.
     pub(super) bytes_max: Option<u64>,
+    is_configured: bool,
     pub(super) is_disk_full: bool,
     /// The decision for each uncommitted put: the number of bytes that it adds, or the reason why it is
     /// refused.
@@ -39,8 +44,14 @@ pub(super) struct Quota {
 
 impl Quota {
     pub(super) fn new(bytes_max: Option<u64>) -> Self {
-        let pending = SortedMap::new();
-        Self { bytes_max, is_disk_full: false, pending, pending_bytes: 0, refused: 0, refused_growth: 0 }
+        Self { bytes_max, is_configured: bytes_max.is_some(), ..Self::default() }
+    }
+
+    /// Derives the default quota from this replica's share of the memory.
+    pub(super) fn fit_to(&mut self, memory_bytes: Option<u64>) {
+        if !self.is_configured {
+            self.bytes_max = memory_bytes.map(|bytes| bytes / MEMORY_PER_STORED_BYTE);
+        }
     }
 
     pub(super) fn add_vitals(&self, state: &State, vitals: &mut Vitals) {

@@ -91,6 +91,10 @@ impl Agent for Store {
         self.gateway.iter().for_each(|gateway| gateway.add_vitals(vitals));
     }
 
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        self.kvs.set_process_vitals(vitals);
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         self.kvs.counters().into_iter().chain(self.gateway.iter().flat_map(Gateway::counters)).collect()
     }

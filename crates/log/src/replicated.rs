@@ -315,6 +315,10 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
         self.service.vitals(vitals);
     }
 
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        self.service.set_process_vitals(vitals);
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = self.service.counters();
         counters.extend(self.log.counters());

@@ -488,6 +488,10 @@ impl<A: Divisible> Agent for Shard<A> {
         self.service.vitals(vitals);
     }
 
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        self.service.set_process_vitals(vitals);
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = self.service.counters();
         counters.push(("keys_moved", self.ownership.keys_moved()));

@@ -87,6 +87,19 @@ fn at_its_quota_a_store_reads_deletes_and_overwrites_but_does_not_grow() {
 }
 
 #[test]
+fn only_a_store_without_a_quota_takes_one_from_its_memory() {
+    let mut vitals = Vitals::default();
+    vitals.memory_share = Some(600);
+    for (configured, is_refused) in [(None, true), (Some(1000), false)] {
+        let mut replicas = Replicas::with_quotas([u64::MAX; 2]);
+        replicas.stores[0].quota = Quota::new(configured);
+        replicas.stores[0].set_process_vitals(&vitals);
+        assert_eq!(replicas.ask("put a one"), "ok");
+        assert_eq!(is_refusal_line(&replicas.ask("put b two")), is_refused);
+    }
+}
+
+#[test]
 fn puts_that_wait_for_the_log_count_towards_the_quota() {
     let mut replicas = Replicas::with_quotas([200; 2]);
     for request in [replicas.request("put a one"), replicas.request("put b two")] {

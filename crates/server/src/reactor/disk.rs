@@ -9,6 +9,7 @@
 //! the next log opens the same folder.
 
 mod logs;
+mod pulse;
 mod space;
 
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ use ovid_agent::{DiskSpace, Found, Lsn, Read, Recovered, Write};
 use ovid_store::{LogStore, StoreError};
 
 use self::logs::Logs;
+use self::pulse::Pulse;
 use crate::server::LogId;
 
 /// The capacity of a thread's request channel, in batches.
@@ -133,6 +135,7 @@ struct DiskThread {
     /// Requests not yet sent to the thread. The agents limit how many requests they have pending, so this
     /// list is bounded.
     backlog: Vec<Request>,
+    pulse: Arc<Pulse>,
     handle: JoinHandle<()>,
 }
 
@@ -186,6 +189,12 @@ impl Disk {
         self.responses.try_recv().ok()
     }
 
+    /// The logs whose thread has been waiting for the disk for seconds.
+    pub(super) fn hanging_logs(&self) -> Vec<LogId> {
+        let hangs: Vec<bool> = self.threads.iter().map(|thread| thread.pulse.hangs()).collect();
+        self.by_log.iter().filter(|(_, index)| hangs[**index]).map(|(log, _)| *log).collect()
+    }
+
     fn thread_for_new_folder(&mut self) -> usize {
         let index = self.by_folder.len() % THREADS_MAX;
         if let Some(responses) = self.response_sender.clone().filter(|_| index == self.threads.len()) {
@@ -215,8 +224,10 @@ impl DiskThread {
     fn start(responses: Sender<Response>, waker: Arc<Waker>) -> io::Result<Self> {
         let (requests, receiver) = bounded(CHANNEL_BATCHES);
         let thread = thread::Builder::new().name("disk".into());
-        let handle = thread.spawn(move || Logs::default().serve(&receiver, &responses, &waker))?;
-        Ok(Self { requests: Arc::new(requests), backlog: Vec::new(), handle })
+        let pulse = Arc::new(Pulse::default());
+        let own = Arc::clone(&pulse);
+        let handle = thread.spawn(move || Logs::default().serve(&receiver, &responses, &waker, &own))?;
+        Ok(Self { requests: Arc::new(requests), backlog: Vec::new(), pulse, handle })
     }
 
     /// Sends the last batch, after which the thread exits. Discards responses meanwhile, because the thread
@@ -262,7 +273,9 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_log_delays_only_a_log_that_reopens_the_same_folder() {
+    #[expect(clippy::disallowed_methods, reason = "a disk hangs in real time")]
+    fn a_slow_log_is_reported_and_delays_only_a_log_that_reopens_the_same_folder() {
+        let began = std::time::Instant::now();
         let (folder, (mut disk, _poll)) = (tempfile::tempdir().expect("a folder"), disk());
         open(&mut disk, 1, folder.path().join("a"));
         assert_eq!(opened(&disk), 1);
@@ -276,6 +289,11 @@ mod tests {
         open(&mut disk, 2, folder.path().join("a"));
         open(&mut disk, 3, folder.path().join("b"));
         assert_eq!(opened(&disk), 3);
+        while !disk.hanging_logs().contains(&LogId(2)) {
+            assert!(began.elapsed() < Duration::from_secs(60), "the stuck thread is not reported");
+            let _ = disk.responses.recv_timeout(Duration::from_millis(50));
+        }
+        assert!(began.elapsed() >= Duration::from_secs(3));
         drop(release);
         assert_eq!(opened(&disk), 2);
     }

@@ -44,6 +44,10 @@ impl Threads {
         self.fetches.iter().for_each(|fetches| fetches.add_vitals(vitals));
     }
 
+    pub(super) fn hanging_logs(&self) -> Vec<LogId> {
+        self.disk.as_ref().map(Disk::hanging_logs).unwrap_or_default()
+    }
+
     pub(super) fn sleep_max(&self) -> Duration {
         self.backups.sleep_max()
     }

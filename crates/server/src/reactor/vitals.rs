@@ -1,4 +1,6 @@
-//! The vitals that only the event loop knows: descriptors, certificates, HTTP ports and turns.
+//! The vitals that only the event loop knows: descriptors, certificates, HTTP ports, disks, memory, turns.
+
+mod memory;
 
 use ovid_agent::health::Vitals;
 
@@ -29,6 +31,8 @@ impl Reactor {
             }
         }
         self.turns.report(now, &mut vitals);
+        server.set_hanging_logs(self.threads.hanging_logs());
+        vitals.memory_share = server.memory_share(memory::of_machine(), memory::of_process());
         server.check_vitals(vitals, now);
     }
 }

@@ -11,6 +11,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::{Read, Write};
 use ovid_store::{LogStore, Opened, StoreError};
 
+use super::pulse::Pulse;
 use super::space::{CHECK_INTERVAL, SpaceWatch};
 use super::{Job, Request, Response};
 use crate::server::LogId;
@@ -32,10 +33,12 @@ impl Logs {
         requests: &Receiver<Vec<Request>>,
         responses: &Sender<Response>,
         waker: &Waker,
+        pulse: &Pulse,
     ) {
         let mut check_at = Instant::now() + CHECK_INTERVAL;
         loop {
             let received = requests.recv_deadline(check_at);
+            pulse.begin_work();
             let is_idle = received.is_err();
             let mut results = match received {
                 Ok(first) => self.execute(first.into_iter().chain(requests.try_iter().flatten()).collect()),
@@ -50,6 +53,7 @@ impl Logs {
                 self.watch_notices(&mut results);
             }
             self.check_space(is_periodic, &mut results);
+            pulse.end_work();
             if is_idle && results.is_empty() {
                 continue;
             }

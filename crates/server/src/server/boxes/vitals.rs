@@ -9,6 +9,7 @@ use ovid_agent::health::{Problem, ProblemKind, Report, Vitals};
 use ovid_agent::time::Time;
 
 use super::BoxRole;
+use crate::config::LogChoice;
 use crate::server::connections::{Destination, Traffic};
 use crate::server::core::{Core, Role as _};
 use crate::server::{AnyCore, ListenerId, LogId, Server};
@@ -17,6 +18,8 @@ use crate::server::{AnyCore, ListenerId, LogId, Server};
 pub(super) struct Checks {
     due_at: Time,
     of_host: Vitals,
+    /// The logs whose disk has not responded for seconds.
+    hanging: Vec<LogId>,
     /// The problems and warnings that have been logged.
     logged: Vec<Problem>,
     /// While clients are refused: the other problems, which may be the cause.
@@ -25,6 +28,7 @@ pub(super) struct Checks {
     healed_at: Time,
 }
 
+const HANGS: &str = "has been waiting for its disk for seconds";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Four times the largest margin at which a disk counts as full.
 const DISK_WARNING_MIB: u64 = 256;
@@ -51,6 +55,31 @@ impl Server {
             None => core.role.logs.loss_notices.remove(&agent),
         };
         core.role.checks.due_at = Time::ZERO;
+    }
+
+    pub(crate) fn set_hanging_logs(&mut self, logs: Vec<LogId>) {
+        let Some(Core { role, .. }) = self.core.as_box() else { return };
+        let new = logs.iter().filter(|log| !role.checks.hanging.contains(log));
+        for agent in new.filter_map(|log| role.logs.agent_of(*log)) {
+            warn!("server: {} {HANGS}", role.agent_name(agent));
+        }
+        role.checks.hanging = logs;
+    }
+
+    /// Divides the memory of the machine and of the process evenly among the agents that keep data there.
+    pub(crate) fn memory_share(&self, of_machine: Option<u64>, of_process: Option<u64>) -> Option<u64> {
+        let AnyCore::Box(core) = &self.core else { return None };
+        let (own, mut in_machine, mut in_process) = (core.role.address, 0, 0);
+        for (id, entry) in &core.role.configuration.agents {
+            let (ip, own_ip) = (entry.on.ip(), own.ip());
+            let is_near = ip == own_ip || ip.is_loopback() && own_ip.is_loopback();
+            if is_near && entry.log != LogChoice::None && !entry.is_standby(id) {
+                in_machine += 1;
+                in_process += u64::from(entry.on == own);
+            }
+        }
+        let shares = [(of_machine, in_machine), (of_process, in_process)];
+        shares.into_iter().filter_map(|(bytes, agents)| Some(bytes? / agents.max(1))).min()
     }
 
     /// The name of the box, if it is time for [`Self::check_vitals`]. Nobody asks for a lab's.
@@ -110,6 +139,9 @@ impl Core<BoxRole> {
                 let remedy = "restore that folder from a backup, or delete that file to accept the loss";
                 let what = format!("has lost the records listed in {}: {remedy}", notice.display());
                 vitals.problem(ProblemKind::Agent, what);
+            }
+            if role.logs.id_of(peer).is_some_and(|log| role.checks.hanging.contains(&log)) {
+                vitals.problem(ProblemKind::Disk, HANGS.to_owned());
             }
             match role.logs.space.get(&peer) {
                 Some(space) if space.is_full => {

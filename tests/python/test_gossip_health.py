@@ -128,6 +128,30 @@ class Logs(AgentCase):
             self.assertTrue(wait_for(lambda: "lost" not in self.problems(daemon), LIMIT_SECONDS))
 
 
+class Disks(AgentCase):
+    problems = Logs.problems
+
+    @needs_root
+    @unittest.skipUnless(shutil.which("strace"), "strace is not installed")
+    def test_a_hanging_disk_is_a_problem_until_it_answers(self):
+        daemon = self.agent(1, "n1")
+        daemon.start_ovid()
+        pid, calls = daemon.process.pid, "fsync,fdatasync"
+        delay = ["-e", f"trace={calls}", "-e", f"inject={calls}:delay_enter={LIMIT_SECONDS}s"]
+        tracer = daemon.spawn("trace", "strace", "-f", "-o", "/dev/null", *delay, "-p", str(pid))
+        self.assertTrue(wait_for(lambda: "attached" in daemon.output("trace"), LIMIT_SECONDS))
+        (daemon.home / "web.hcl").write_text('service { name = "web" }')
+        client = daemon.spawn(
+            "client", OVID, "gossip", "register", "--http", daemon.http, daemon.home / "web.hcl"
+        )
+        self.assertTrue(wait_for(lambda: "waiting for its disk" in self.problems(daemon), LIMIT_SECONDS))
+        self.assertRegex(daemon.exchange("GET", "/metrics")[1], rb'ovid_gossip_problems{.*"service"} [1-9]')
+        self.assertIsNone(client.poll())
+        tracer.kill()
+        self.assertEqual(client.wait(LIMIT_SECONDS), 0)
+        self.assertTrue(wait_for(lambda: self.problems(daemon).strip() == "[]", LIMIT_SECONDS))
+
+
 STALE = """
 network = "10.0.0.0/16"
 

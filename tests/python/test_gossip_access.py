@@ -84,7 +84,7 @@ class UsersTest(AgentCase):
         def output() -> str:
             return str(agent.request("GET", "agent/checks")[1]["a"]["Output"])
 
-        self.assertTrue(wait_for(output, LIMIT_SECONDS))
+        self.assertTrue(wait_for(lambda: output() != "", LIMIT_SECONDS))
         self.assertIn(REFUSAL, output())
 
     def test_a_credential_admits_another_user_but_no_acl_token_gets_the_key(self) -> None:

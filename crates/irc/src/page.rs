@@ -67,10 +67,46 @@ pub(crate) fn stamp_of(item: &Event) -> Option<&Stamp> {
     }
 }
 
-/// Whether an item has this id, or this time or a later one.
+/// Whether an item has this id, or this time or a later one. Herd also accepts an id without its last part.
 fn is_at(item: &Event, place: &Place) -> bool {
     stamp_of(item).is_some_and(|stamp| match place {
-        Place::Id(id) => stamp.id.as_deref() == Some(id),
+        Place::Id(id) => {
+            let rest = stamp.id.as_deref().and_then(|own| own.strip_prefix(id.as_str()));
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+        }
         Place::Time(time_ms) => stamp.time_ms >= *time_ms,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::Person;
+
+    #[test]
+    fn a_page_surrounds_a_message_that_is_named_by_an_abbreviated_id() {
+        let name: Arc<str> = "ann".into();
+        let who = Arc::new(Person {
+            nick: Arc::clone(&name),
+            username: Arc::clone(&name),
+            host: Arc::clone(&name),
+            realname: Arc::clone(&name),
+            account: None,
+            away: None,
+            is_bot: false,
+            is_online: true,
+            since_ms: 0,
+            active_ms: 0,
+        });
+        let items = ["a-10-x", "a-11-x", "a-1-x", "a-2-x", "a-3-x"].map(|id| Event::Joined {
+            who: Arc::clone(&who),
+            channel: Arc::clone(&name),
+            stamp: Stamp { id: Some(id.into()), time_ms: 0 },
+        });
+        let (page, has_more) = Page { part: Part::Around(Place::Id("a-1".into())), limit: 3 }.select(&items);
+        let ids: Vec<&str> = page.iter().filter_map(|item| stamp_of(item)?.id.as_deref()).collect();
+        assert_eq!((ids, has_more), (vec!["a-11-x", "a-1-x", "a-2-x"], true));
+    }
 }

@@ -201,7 +201,7 @@ class ControlPort(AccessCase):
         self.write("nodes.conf", json.dumps({"groupTag": "chat", "nodes": nodes}))
         self.serve("ovid chat serve --id 1", 4200)
         self.assertTrue(wait_for(lambda: self.run_as(OWNER, "ovid chat admin invite")[0] == 0, LIMIT_SECONDS))
-        self.fails(STRANGER, "ovid chat admin invite")
+        self.fails(STRANGER, "ovid chat admin reset-password ann", OTHER_USER, "OVID_CONTROL_TOKEN")
         self.assertNotIn(self.succeeds(OWNER, "ovid chat admin invite").split()[0], self.log())
 
 

@@ -55,7 +55,9 @@ impl AgentBox {
 
 impl Drop for AgentBox {
     fn drop(&mut self) {
-        Master::connect(self.control).send("stop");
+        // The session stays open, because the box cannot tell the user of a closed socket.
+        let mut session = Master::connect(self.control);
+        session.send("stop");
         let end = self.thread.take().expect("it runs").join();
         assert!(thread::panicking() || end.expect("no panic") == End::Stop);
     }

@@ -152,11 +152,37 @@ fn a_login_survives_a_restart_unless_the_password_changes() {
     let response = response.expect("an answer");
     let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next()).expect("a cookie");
     let forged = format!("{}AAAA", &cookie[..cookie.len() - 4]);
-    for (password, cookie, status) in [("x", cookie, 201), ("x", &forged, 403), ("y", cookie, 403)] {
+    for (password, cookie, status) in [("x", cookie, 201), ("x", &forged, 401), ("y", cookie, 401)] {
         lab.world.crash(Peer(0));
         lab.world.restart(Peer(0), node(&lab.world, Peer(0), "ann", password));
         lab.run(1);
         let resumption = session(json!({ "resume": true })).with_header("cookie", cookie);
         assert_eq!(lab.world.fetch(Peer(0), PORT, resumption).expect("an answer").status, status);
+    }
+}
+
+#[test]
+fn logging_out_revokes_every_copy_of_the_cookie_for_good() {
+    let mut lab = Lab::new();
+    let send = |lab: &mut Lab, method: &str, cookie: &str, body: Value| {
+        let request = HttpRequest::new(method, "/v1/session").with_header("cookie", cookie).with_json(&body);
+        let response = lab.world.fetch(Peer(0), PORT, request).expect("an answer");
+        let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
+        (response.status, cookie.unwrap_or_default().to_owned())
+    };
+    let (log_in, resume) = (json!({ "server_password": "x" }), json!({ "resume": true }));
+    let (_, first) = send(&mut lab, "POST", "", log_in.clone());
+    lab.run(1);
+    let (status, second) = send(&mut lab, "POST", &first, resume.clone());
+    assert_eq!(status, 201);
+    assert_eq!(send(&mut lab, "DELETE", &second, Value::Null).0, 204);
+    let (_, later) = send(&mut lab, "POST", "", log_in);
+    for _ in 0..2 {
+        let statuses = [&first, &second, &later].map(|it| send(&mut lab, "POST", it, resume.clone()).0);
+        assert_eq!(statuses, [401, 401, 201]);
+        lab.run(1);
+        lab.world.crash(Peer(0));
+        lab.world.restart(Peer(0), node(&lab.world, Peer(0), "ann", "x"));
+        lab.run(1);
     }
 }

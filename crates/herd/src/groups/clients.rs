@@ -72,6 +72,8 @@ pub(super) struct Clients {
 struct State {
     rules: Rules,
     password: Option<Secret>,
+    /// The web clients' credentials that expire at this time or earlier are revoked.
+    revoked_until_ms: u64,
     /// Whether the configuration sets the user's nickname.
     has_nick: bool,
     sessions: SortedMap<Conn, Session>,
@@ -343,6 +345,7 @@ impl State {
         Self {
             rules: rules(),
             password,
+            revoked_until_ms: 0,
             has_nick,
             sessions: SortedMap::new(),
             read_states: SortedMap::new(),
@@ -395,6 +398,7 @@ impl Chat<'_> {
         }
         self.state.own = (self.node.me().nick.as_str().into(), self.node.me().away.clone());
         self.restore_status();
+        self.restore_logins(former);
     }
 
     /// Stores the read markers that have changed.

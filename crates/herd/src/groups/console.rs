@@ -126,9 +126,22 @@ impl Node {
         })
     }
 
-    /// Leaves a group, and returns a warning if some of the user's messages there are undelivered. Unless
-    /// `is_forced`, fails if that would delete messages that wait for room in the outbox.
-    pub(super) fn leave(&mut self, now: Time, id: GroupId, is_forced: bool) -> Result<String, CommandError> {
+    /// Fails if leaving a group would delete messages that wait for room in the outbox.
+    pub(super) fn check_leave(&mut self, now: Time, id: GroupId) -> Result<(), String> {
+        self.post_mail(now, id);
+        let all = self.group(id).into_iter().flat_map(|group| group.messages(Unbounded, Unbounded));
+        let waiting = all.filter(|(message, _)| self.delivery(id, message.id) == Some(Delivery::OutboxFull));
+        match waiting.count() {
+            0 => Ok(()),
+            count => Err(format!(
+                "leaving would delete {count} of your messages that wait for room in the outbox: try again \
+                 once they are sent, or give them up with `ovid herd leave --force GROUP`"
+            )),
+        }
+    }
+
+    /// Leaves a group, and returns a warning if some of the user's messages there are undelivered.
+    pub(super) fn leave(&mut self, now: Time, id: GroupId) -> Result<String, CommandError> {
         self.post_mail(now, id);
         let has_readers = self.members(id).len() > 1;
         let own = self.group(id).into_iter().flat_map(|group| group.messages(Unbounded, Unbounded));
@@ -138,13 +151,6 @@ impl Node {
                 && self.delivery(id, *message).is_some_and(|it| !matches!(it, Delivery::Delivered { .. }))
         });
         let (posted, lost): (Vec<_>, Vec<_>) = undelivered.partition(|message| self.is_posted(id, *message));
-        let waiting =
-            lost.iter().filter(|message| self.delivery(id, **message) == Some(Delivery::OutboxFull));
-        if let count @ 1.. = waiting.count()
-            && !is_forced
-        {
-            return Err(CommandError::Unsent(count));
-        }
         self.unfollow(now, id)?;
         Ok(match (posted.len(), lost.len()) {
             (0, 0) => String::new(),
@@ -168,7 +174,10 @@ impl Node {
             "leave" => {
                 let forced = rest.strip_prefix("force ");
                 let id = self.find_group(forced.unwrap_or(rest)).map_err(text_of)?;
-                done(self.leave(now, id, forced.is_some()).map_err(text_of)?)
+                if forced.is_none() {
+                    self.check_leave(now, id)?;
+                }
+                done(self.leave(now, id).map_err(text_of)?)
             }
             "found" => {
                 let (name, is_private) = if first == "private" { (second, true) } else { (rest, false) };

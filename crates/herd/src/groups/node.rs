@@ -249,11 +249,6 @@ pub enum CommandError {
         presence::NICK_BYTES_MAX
     )]
     Nick,
-    #[error(
-        "leaving would delete {0} of your messages that wait for room in the outbox: try again once they are \
-         sent, or give them up with `ovid herd leave --force GROUP`"
-    )]
-    Unsent(usize),
     #[error("the node is busy: try again soon")]
     Busy,
 }

@@ -112,6 +112,7 @@ pub(super) fn is_readable(name: &str, value: &Bytes) -> bool {
         "held" => is::<Vec<MessageId>>(value),
         "keys" => is::<Keyring>(value),
         "limited" => Limited::read_list(value).is_some(),
+        "logged-out" => is::<u64>(value),
         "mail" => is::<Item>(value),
         "message" => is::<Message>(value),
         "nick" | "nick-given" => std::str::from_utf8(value).is_ok(),

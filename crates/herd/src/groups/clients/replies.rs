@@ -23,7 +23,7 @@ pub(super) fn refuse(about: &str, error: &CommandError, events: &mut Events) {
         CommandError::NobodyKnown => 401,
         CommandError::TooManyGroups => 405,
         CommandError::Nick => 432,
-        CommandError::Busy | CommandError::Unsent(_) => 263,
+        CommandError::Busy => 263,
         CommandError::Write(WriteError::Empty) => 412,
         CommandError::Write(WriteError::Long(_) | WriteError::NotSealed(SealError::Long)) => 417,
         CommandError::Write(WriteError::Forbidden | WriteError::NotSealed(SealError::Outsider)) => 404,

@@ -65,6 +65,10 @@ impl Chat<'_> {
                 self.resume(client, &credential, events);
                 Ok(())
             }
+            Action::LogOut { credential } => {
+                self.log_out(&credential);
+                Ok(())
+            }
             Action::Found { channel } => {
                 let founded = self.node.found(self.now, channel.trim_start_matches('#'), true);
                 founded.map(drop).map_err(|error| (channel, error))
@@ -257,11 +261,11 @@ impl Chat<'_> {
         let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
         let is_private = self.node.group(id).is_some_and(|group| group.follower().group().is_sealed());
         if !is_private || client >= WEB_CLIENTS_FROM {
-            return self
-                .node
-                .leave(self.now, id, false)
-                .map(|warning| warn(warning, events))
-                .map_err(refused);
+            if let Err(why) = self.node.check_leave(self.now, id) {
+                events.numeric(263, &[channel], &why);
+                return Ok(());
+            }
+            return self.node.leave(self.now, id).map(|warning| warn(warning, events)).map_err(refused);
         }
         let is_new = self.state.sessions.get_mut(&client).is_some_and(|session| {
             session.missed.retain(|(_, group)| *group != id);

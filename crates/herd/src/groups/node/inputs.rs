@@ -35,7 +35,7 @@ impl Node {
         self.start_discovery(now, &former);
         self.restore(now, &former);
         self.for_clients = former;
-        self.for_clients.retain(|name, _| name.starts_with("seen/"));
+        self.for_clients.retain(|name, _| name.starts_with("seen/") || name == "logged-out");
         self.settle(now);
     }
 

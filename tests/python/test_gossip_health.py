@@ -188,5 +188,5 @@ class InVirtualTime(InFolder):
         self.put("serve", SERVE % OVID)
         self.ovid("--seed", 1, status=0)
         # Without its record of the end, the daemon is as blind as 0.5.0.
-        self.put("serve", "rm -f data/gossip/gossip.local/durable" + SERVE % OVID)
+        self.put("serve", "rm -f data/gossip/gossip.local/durable*" + SERVE % OVID)
         self.assertIn("mail has vanished silently", self.ovid("--seed", 1, "--shrink-limit", 0, status=1))

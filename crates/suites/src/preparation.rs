@@ -119,8 +119,8 @@ fn whole(suite: &Suite, original: &Command, base: &Path, chosen: &[String]) -> P
         |&runner: &Runner| if lists(runner) && !is_script { Format::GoList } else { runner.format() };
     part.formats = runners.iter().map(format).collect();
     part.formats.dedup();
-    // Elsewhere a silent command is judged by its status, which a file or a line that looks like a result must
-    // not change.
+    // Elsewhere a silent command is judged by its status, which a file or a line that looks like a result
+    // must not change.
     let is_suite_of_file = is_script && !suite.is_bare && !suite.is_implied;
     part.formats.extend(is_suite_of_file.then_some(Format::Gradescope));
     if is_script || runners == [Runner::Node] {

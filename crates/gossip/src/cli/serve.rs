@@ -69,8 +69,8 @@ pub struct ServeArgs {
     /// The DNS address (UDP and TCP) [default: 127.0.0.1:8600]
     #[arg(long, value_name = "ADDRESS")]
     dns: Option<SocketAddr>,
-    /// The token that other users need for administrative commands, and clients on other hosts to make changes
-    /// and to read keys
+    /// The token that other users need for administrative commands, and clients on other hosts to make
+    /// changes and to read keys
     #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this

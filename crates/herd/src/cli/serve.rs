@@ -59,7 +59,8 @@ pub(super) struct ServeArgs {
     /// The port for IRC clients; `none` disables it
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6667", help_heading = "This machine")]
     irc: Port,
-    /// A file with the password for IRC and HTTP clients; without it, only you and root can connect, on loopback
+    /// A file with the password for IRC and HTTP clients; without it, only you and root can connect, on
+    /// loopback
     #[arg(long, value_name = "FILE", help_heading = "This machine")]
     password: Option<PathBuf>,
     /// The port for the web client and the `ovid herd` subcommands; `none` disables it [default:

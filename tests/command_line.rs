@@ -134,7 +134,7 @@ fn a_mistake_in_the_chats_account_settings_is_reported_once_with_its_line() {
     fs::write(&path, text.replace(r#"Min": 8"#, r#"Min": "8""#)).expect("a nodes file");
     for command in [&["chat", "serve", "--id", "1"][..], &["chat", "status"], &["chat", "admin", "users"]] {
         let error = run(command);
-        error.fails(2, &["nodes.conf:4:", "accounts.passwordLengthMin: invalid type"]);
+        error.fails(2, &["nodes.conf:5:", "accounts.passwordLengthMin: invalid type"]);
         assert_eq!(error.stderr.matches("invalid type").count(), 1, "{error}");
     }
 }

@@ -216,6 +216,14 @@ submission_2:
         self.assertEqual([self.graded(each) for each in export.students], [SOLUTION] * 4)
         self.assertIn("no id for this student", export.students[2].attempts[0].warnings[0])
 
+    def test_the_runs_of_a_teachers_trial_are_no_student(self):
+        files = {"ada.zip": LAB, "ben.zip": LAB, "ovid-runs/latest/verdict.txt": b"wrong"}
+        for pack in (zip_of, None):
+            export = self.read(files, pack=pack)
+            self.assertEqual(
+                ([each.key for each in export.students], export.unassigned), (["ada", "ben"], [])
+            )
+
     def test_a_class_of_one(self):
         for pack in (zip_of, tar_of, None):
             for name in ("Ada_1_assignsubmission_file/x.zip", "class/ada/process", "ada.zip"):

@@ -85,7 +85,7 @@ class Guard:
         if earlier.had_roster and options.roster is None:
             lines.append("it was graded with --roster")
         had_deadline = earlier.had_deadline or any(standing.penalty_percent for _, standing in scored)
-        if had_deadline and (options.deadline is None or options.late_penalty is None):
+        if had_deadline and options.deadline is None:
             lines.append("it has late penalties or extensions, from --deadline and --late-penalty")
         own = class_setup.flags(self.audit.verdicts.setup.options or "")
         usual = class_setup.usual_flags(self.audit.verdicts.records) or {}

@@ -20,6 +20,7 @@ from ovid_grader.intake import (
     export_formats,
     group_uploads,
     named_groups,
+    outputs,
     roster_file,
     scripts,
 )
@@ -171,7 +172,8 @@ def _entries(folder: str) -> dict[str, str]:
         composed = archives.composed(name)
         while composed in entries:
             composed += " (1)"  # The same name with composed and with decomposed accents.
-        if not archives.is_junk([name]):
+        # The teacher may have graded one upload in this folder.
+        if not archives.is_junk([name]) and not outputs.is_output([name]):
             entries[composed] = os.path.join(folder, name)
     return entries
 
@@ -201,6 +203,7 @@ def _top_level(
     while True:
         depth = len(wrapper)
         names = {parts[depth] for parts, _ in members if len(parts) > depth}
+        names = {name for name in names if not outputs.is_output([name])}
         files = {parts[-1] for parts, is_folder in members if len(parts) == depth + 2 and not is_folder}
         if not any(len(parts) > depth + 1 for parts, _ in members) or not _is_wrapper(names, files):
             return wrapper, names

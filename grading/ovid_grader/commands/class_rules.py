@@ -61,9 +61,8 @@ class Rules:
     settings: Settings
     export: Export
     earlier: dict[str, Standing]  # in the gradebook of ovid 0.6.0, until the class has settings
-    unassigned: list[tuple[str, str]] = field(
-        default_factory=list
-    )  # the settings that apply to nobody, and why
+    # The settings that apply to nobody, each with its remedy.
+    unassigned: list[tuple[str, str]] = field(default_factory=list)
     named_keys: set[str] = field(default_factory=set)  # the students for whom this command has something
 
     def deadlines(self) -> deadlines.Deadlines:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from ovid_grader.commands.class_settings import Settings
 from ovid_grader.course.class_grades import NOT_GRADED
-from ovid_grader.course.class_ledger import LEFT, Ledger, Standing
+from ovid_grader.course.class_ledger import Ledger, Standing
 from ovid_grader.course.class_results import Results
 from ovid_grader.intake.students import Student
 from ovid_grader.lab.cases import Case, UsageError, select
@@ -38,7 +38,7 @@ class Scope:
         for last in ledger.latest() if self.option else []:
             old = last.standing
             is_scaled = (old.maximum, results.maximum) != (old.total, results.points)
-            if old.score is None or old.status == LEFT:
+            if old.score is None:
                 continue
             if last.student not in keys:
                 raise self.refusal(f"{last.student} is not in this export")

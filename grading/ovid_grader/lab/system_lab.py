@@ -121,7 +121,6 @@ class SystemLab(GradedLab):
     is_shared: bool = False  # whether the suite runs among the student's files
     listed: list[SystemCase] = field(default_factory=list)
     listing: Listing | None = None  # if a run has named the tests
-    former: list[Case] = field(default_factory=list)  # then, the tests that earlier versions have graded
     notes: list[str] = field(default_factory=list)  # for the teacher
     images: lab_images.LabImages = field(default_factory=lab_images.LabImages)
     traits = Traits(
@@ -344,21 +343,22 @@ def _set_tests(lab: SystemLab, listing: Listing | None) -> None:
     if listing is None:
         lab.listed = _with_points(lab, _cases(lab))
         return
-    with contextlib.suppress(ValueError, UsageError):
-        lab.former = [*_with_points(lab, _cases(lab))]
     if lab.settings.get("tests") is not None:
         lab.listing, lab.listed = listing, _with_points(lab, _with_weights(lab, _cases(lab), listing))
         return
     try:
         cases = _with_points(lab, _with_weights(lab, _listed_cases(lab, listing), listing))
     except UsageError as error:
-        if not lab.former:
+        former = []
+        with contextlib.suppress(ValueError, UsageError):
+            former = _with_points(lab, _cases(lab))
+        if not former:
             raise
         # Earlier versions have accepted this lab.
         lab.notes.append(
             f"warning: the lab keeps the tests that its points name, and not those of a run: {error}"
         )
-        lab.listed, lab.former = _with_points(lab, _cases(lab)), []
+        lab.listed = former
         return
     # If all are skipped, the run has lacked something that the tests get.
     skipped = listing.names("skipped") if listing.names("skipped") != listing.names() else set()

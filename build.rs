@@ -32,8 +32,20 @@ const FOLDERS: [(&str, &[&str]); 13] = [
 const FILE: &str = "docs/lab/chatroom.md";
 /// The crates that the features `service` and `s3` need.
 const CRATES: [&str; 14] = [
-    "agent", "checkers", "engine", "grid", "log", "overlay", "server", "service", "sim", "sorted", "stepper",
-    "store", "testbed", "trace",
+    "base/agent",
+    "base/checkers",
+    "base/sorted",
+    "base/trace",
+    "services/grid",
+    "services/log",
+    "services/overlay",
+    "services/server",
+    "services/service",
+    "services/sim",
+    "services/store",
+    "services/testbed",
+    "tester/engine",
+    "tester/stepper",
 ];
 
 fn main() {
@@ -90,7 +102,7 @@ fn source(root: &Path) -> Vec<String> {
     if !root.join("crates").exists() {
         return Vec::new();
     }
-    let mut found = ["Cargo.toml", "LICENSE", "crates/stepper/build.rs"].map(str::to_owned).to_vec();
+    let mut found = ["Cargo.toml", "LICENSE", "crates/tester/stepper/build.rs"].map(str::to_owned).to_vec();
     found.extend(CRATES.map(|name| format!("crates/{name}/Cargo.toml")));
     for folder in CRATES.map(|name| format!("crates/{name}/src")).into_iter().chain(["src".to_owned()]) {
         println!("cargo::rerun-if-changed={folder}");

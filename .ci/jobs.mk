@@ -23,9 +23,8 @@ inputs = $(code)
 
 code = . -docs -README.md -ARCHITECTURE.md -CHANGELOG.md -.github -.ci .ci/clippy .ci/environment .ci/tools
 program = $(code) -tests tests/chatroom
-tester = $(program) $(addprefix -crates/,chat gossip grid herd irc kvs labs service sim store testbed) -clients
-services = $(program) $(addprefix -crates/,cluster course engine images maelstrom search shell stepper suites systems) \
-	-grading -labs -master
+tester = $(program) $(addprefix -crates/services/,chat gossip grid herd irc kvs labs service sim store testbed) -clients
+services = $(program) -crates/tester -grading -labs -master
 
 python = target/ci-python/bin/python
 # A variable also reaches the Cargo that a test starts, which would otherwise compile every crate again.
@@ -99,7 +98,7 @@ $(system-tests): build/tests tools
 	$(with-ovid)
 	$(cargo-test) --test system -- --test-threads=3 $(filter)
 
-python-files = $(basename $(notdir $(wildcard tests/python/test_*.py)))
+python-files = $(basename $(notdir $(wildcard tests/python/*/test_*.py)))
 quick-files = $(filter test_%,$(file <tests/python.rs))
 # These use the machine's own ports.
 port-files = test_containers test_grading_autograder test_grading_ovid_program test_grading_traces test_grading_ways \
@@ -251,7 +250,7 @@ seeds/root: build/tests tools
 seeds/linux: build/tests tools
 	$(all-seeds) $(cargo-test) --package ovid --package ovid-engine --package ovid-stepper --test linux --test stepper \
 		--test shortcuts --test preemption
-sampled-files = $(foreach it,$(python-files),$(if $(findstring @tiers.,$(file <tests/python/$(it).py)),$(it)))
+sampled-files = $(foreach it,$(python-files),$(if $(findstring @tiers.,$(file <$(wildcard tests/python/*/$(it).py))),$(it)))
 sampled-tests = $(addprefix seeds/,$(sampled-files))
 $(sampled-tests): private inputs = $(code)
 seeds/test_docs: private inputs = .

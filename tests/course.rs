@@ -116,7 +116,11 @@ fn the_program_for_students_grades_but_has_no_solutions() {
     let public = String::from_utf8_lossy(&public.concat()).into_owned();
     let lines = private.filter_map(|(_, bytes)| str::from_utf8(longest(bytes)?).ok());
     let mut secrets: Vec<&str> = lines.filter(|line| !public.contains(line)).collect();
-    secrets.extend(["crates/server/src/chatroom", "crates/labs/src/paxos", "crates/labs/src/bayou"]);
+    secrets.extend([
+        "crates/services/server/src/chatroom",
+        "crates/services/labs/src/paxos",
+        "crates/services/labs/src/bayou",
+    ]);
     fs::write(scratch.path().join("secrets"), secrets.join("\n")).expect("written");
     let search = |paths: &[&str]| {
         scratch

@@ -131,7 +131,10 @@ fn ovid_new_writes_a_crate_and_overwrites_nothing() {
     assert!(read("my-queue.json").contains(r#""type": "my-queue""#));
     // `.ci/service` builds such a crate.
     assert!(read("Cargo.toml").contains(r#"ovid = { path = "vendor/ovid","#));
-    assert_eq!(read("vendor/ovid/crates/service/src/lib.rs"), text("crates/service/src/lib.rs"));
+    assert_eq!(
+        read("vendor/ovid/crates/services/service/src/lib.rs"),
+        text("crates/services/service/src/lib.rs")
+    );
     assert!(read("Cargo.lock").contains("my-queue") && !read("Cargo.lock").contains("ovid-chat"));
     let stale = folder.path().join("a/my-queue/vendor/ovid/src/stale.rs");
     fs::write(&stale, "").unwrap();

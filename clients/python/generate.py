@@ -12,7 +12,7 @@ import sys
 import tempfile
 
 HERE = pathlib.Path(__file__).resolve().parent
-SOURCE = HERE.parent.parent / "crates" / "chat" / "src" / "proto" / "chat.proto"
+SOURCE = HERE.parent.parent / "crates/services/chat/src/proto/chat.proto"
 PACKAGE = HERE / "src" / "ovid_chat"
 MADE = ("chat_pb2.py", "chat_pb2.pyi")
 

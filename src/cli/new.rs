@@ -70,7 +70,9 @@ fn upgrade(folder: &Path) -> anyhow::Result<ExitCode> {
     let manifest = fs::read_to_string(folder.join("Cargo.toml"));
     let manifest =
         manifest.with_context(|| format!("{shown} is not a crate: name the folder with Cargo.toml"))?;
-    let is_copy = copy.join("crates/service/Cargo.toml").exists() && !copy.join("docs").exists();
+    // The crate's folder is not the same in all versions. A checkout, unlike a copy, has the manual.
+    let is_copy = ["crates/services/service", "crates/service"].iter().any(|it| copy.join(it).exists())
+        && !copy.join("docs").exists();
     ensure!(
         is_copy || !copy.exists(),
         "{shown}/{VENDORED} was not written by `ovid new`: move it away first"

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import tiers
 
+HERE = Path(__file__).resolve().parent
 # It detects hangs, and must be above grading_support.PATIENCE_SECONDS, which has a better message.
 LIMIT_SECONDS = float(os.environ.get("OVID_TEST_LIMIT", "600"))
 # The only skip that CI accepts. A machine has only one version, so the other is tested with mock files.
@@ -71,6 +72,13 @@ def flattened(suite):
     return [test for it in suite for test in (flattened(it) if isinstance(it, unittest.TestSuite) else [it])]
 
 
+def in_package(name):
+    """Completes `test_master.Class`, or a file's path, to the name of a module in one of the subjects' packages."""
+    name = Path(name).stem if name.endswith(".py") else name
+    files = HERE.glob(f"*/{name.partition('.')[0]}.py")
+    return next((f"{file.parent.name}.{name}" for file in files), name)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
@@ -83,9 +91,8 @@ def main():
     options = parser.parse_args()
     if options.release:
         os.environ[tiers.ALL_SEEDS] = "1"
-    os.chdir(Path(__file__).resolve().parents[2])
-    names = [Path(name).stem if name.endswith(".py") else name for name in options.names]
-    tests = flattened(unittest.defaultTestLoader.loadTestsFromNames(names))
+    os.chdir(HERE.parents[1])
+    tests = flattened(unittest.defaultTestLoader.loadTestsFromNames(map(in_package, options.names)))
     tests = [
         test
         for test in tests

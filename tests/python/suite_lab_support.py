@@ -5,7 +5,7 @@ import os
 import shutil
 import unittest
 
-from test_system_labs import WithLab, write
+from labs.test_system_labs import WithLab, write
 
 CLOCK = "def receive(own, received):\n    return max(own, received) + 1\n"
 HALF_CLOCK = "def receive(own, received):\n    return received + 1\n"

@@ -27,9 +27,11 @@ TOKEN = re.compile(
     r"""|(?P<text>"(?:\\.|[^"\\\n])*"?|'(?:\\.|[^'\\\n])*'?)|(?P<word>\w+)|\S"""
 )
 KEYWORDS = re.compile(r"if|elif|else|for|while|in|not|and|or|return|def|func|fn|class|try|with|switch|case")
-# Each ovid that has a solution has this path in its panic messages. It is in pieces, because every
-# ovid embeds this file.
-OVID_MARK = b"/".join([b"crates", b"server", b"src", b"chatroom"])
+# Each ovid that has a solution has one of these paths in its panic messages, depending on its version. They are
+# in pieces, because every ovid embeds this file.
+OVID_MARKS = [
+    b"/".join([folder, b"server", b"src", b"chatroom"]) for folder in (b"crates", b"crates/services")
+]
 
 
 class Solutions:
@@ -87,4 +89,4 @@ def _fingerprints(data: bytes) -> set[int]:
 
 def _is_ovid(path: Path) -> bool:
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        return data.find(OVID_MARK) >= 0
+        return any(data.find(mark) >= 0 for mark in OVID_MARKS)

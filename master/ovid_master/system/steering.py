@@ -1,4 +1,4 @@
-"""Sockets in the network of a traced host. crates/stepper/src/host/network.rs describes the address plan."""
+"""Sockets in the network of a traced host. crates/tester/stepper/src/host/network.rs describes the address plan."""
 
 from __future__ import annotations
 

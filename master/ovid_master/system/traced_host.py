@@ -1,6 +1,6 @@
 """A host that needs no namespaces. `ovid host` traces the server, and rewrites its paths and socket addresses.
 
-crates/stepper/src/host.rs describes the mechanism, and host/supervisor.rs there the protocol.
+crates/tester/stepper/src/host.rs describes the mechanism, and host/supervisor.rs there the protocol.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ COMMON_SHARE = 0.8
 # `12-text`, or a length padded to a fixed width.
 DECIMAL = re.compile(rb" *(\d{1,10})(?:[-:|#,;]|\r?\n| +)")
 ZERO_PADDED = re.compile(rb"0\d{2,9}")
-# The header that ovid's boxes write (crates/agent/src/wire/frames.rs).
+# The header that ovid's boxes write (crates/base/agent/src/wire/frames.rs).
 BOX_HEADER = re.compile(rb"frame \S+ \S+ \d+ (\d{1,10})\n|(?=(ping \S+\n))")
 JSON_SEPARATORS = re.compile(r"[ \t\r\n\0]*")
 

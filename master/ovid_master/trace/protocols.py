@@ -1,4 +1,4 @@
-"""Has the program ovid decode well-known protocols, such as HTTP and gRPC (crates/trace/src/capture/protocols.rs)."""
+"""Has the program ovid decode well-known protocols, such as HTTP and gRPC (crates/base/trace/src/capture/protocols.rs)."""
 
 from __future__ import annotations
 

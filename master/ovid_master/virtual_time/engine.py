@@ -1,4 +1,4 @@
-"""The process `ovid engine`. crates/engine/src/remote.rs describes its requests."""
+"""The process `ovid engine`. crates/tester/engine/src/remote.rs describes its requests."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ pub(super) fn source(given: Option<&str>) -> anyhow::Result<Source> {
     }
     let checkout = Path::new(given).canonicalize().ok();
     let checkout = checkout
-        .filter(|path| path.join("crates/service/Cargo.toml").exists())
+        .filter(|path| path.join("crates/services/service/Cargo.toml").exists())
         .with_context(|| format!("--ovid {given}: this is neither a checkout of ovid nor a URL"))?;
     let path = checkout.to_str().context("Cargo needs a path in UTF-8: move the checkout of ovid")?;
     let lock_file = fs::read_to_string(checkout.join("Cargo.lock")).unwrap_or(lock_file);

@@ -18,7 +18,7 @@ pub const REWRITE: &str = "OVID_REWRITE";
 
 /// The folder that contains `chat.proto` and the Rust code generated from it.
 pub fn proto_folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/chat/src/proto")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/services/chat/src/proto")
 }
 
 /// The descriptors of `chat.proto`, compiled without an external `protoc`.
@@ -27,7 +27,7 @@ pub fn descriptors() -> DescriptorPool {
     DescriptorPool::from_file_descriptor_set(set).expect("chat.proto is valid")
 }
 
-/// The expected contents of `crates/chat/src/proto/chat.rs`.
+/// The expected contents of `crates/services/chat/src/proto/chat.rs`.
 pub fn generated() -> String {
     let set = protox::compile(["chat.proto"], [proto_folder()]).expect("chat.proto can be read");
     let requests =

@@ -12,6 +12,6 @@ fn the_generated_rust_is_up_to_date() {
     let found = std::fs::read_to_string(&path).expect("it is there");
     assert!(
         found == wanted,
-        "crates/chat/src/proto/chat.rs is not what chat.proto makes: run this test with {REWRITE}=1 and commit the file"
+        "crates/services/chat/src/proto/chat.rs is not what chat.proto makes: run this test with {REWRITE}=1 and commit the file"
     );
 }

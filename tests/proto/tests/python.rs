@@ -3,7 +3,7 @@
 // Include the file directly: the library contains it only with all features, which take minutes to build.
 #[allow(clippy::pedantic, clippy::all, dead_code, unreachable_pub, reason = "generated code")]
 #[rustfmt::skip]
-#[path = "../../../crates/chat/src/proto/chat.rs"]
+#[path = "../../../crates/services/chat/src/proto/chat.rs"]
 mod chat;
 
 #[path = "../../support/skip.rs"]

@@ -113,7 +113,7 @@ def compare(ovid: str, comparison: Comparison) -> None:
 
 
 def run_sharing_session() -> None:
-    """tests/python/test_system_sharing.py runs the same session under ovid."""
+    """tests/python/tester/test_system_sharing.py runs the same session under ovid."""
     with small_project() as folder:
         shutil.copytree(compose_support.SHARING, folder, dirs_exist_ok=True)
         docker("compose", "up", "--wait", folder=folder)

@@ -1,0 +1,1 @@
+"""A teacher's work: exports, rosters, a class's records, gradebooks and autograders."""

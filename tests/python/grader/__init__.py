@@ -1,0 +1,1 @@
+"""Grading one submission: sandboxes, builds, verdicts, the search and reports."""

@@ -1,0 +1,1 @@
+"""The labs: their models, starters and handouts, and each kind of lab folder."""

@@ -1,0 +1,1 @@
+"""The master, which runs scripts in real and in virtual time."""

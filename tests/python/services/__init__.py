@@ -1,0 +1,1 @@
+"""The gossip daemon and the store, through their commands and ports."""

@@ -1,0 +1,1 @@
+"""`ovid test`, and what it shares with the labs."""

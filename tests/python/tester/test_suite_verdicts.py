@@ -1,0 +1,196 @@
+"""`ovid test` tells a flaky test from one that always fails, and from one that fails only in virtual time."""
+
+import re
+import socket
+
+from tester.test_suites import UNITTEST, WithSuite, verdicts
+
+HEADER = "import os, random, socket, threading, time, unittest\nclass T(unittest.TestCase):\n"
+BROKEN = "    def test_broken(self):\n        self.assertEqual(1, 2)\n"
+FLAKY = "    def test_flaky(self):\n        self.assertLess(random.random(), 0.5)\n"
+SOUND = "    def test_sound(self):\n        pass\n"
+# Only the machine has a server on this port.
+OUTSIDE = "    def test_outside(self):\n        socket.create_connection(('127.0.0.1', {})).close()\n"
+WRITER = "    def test_writer(self):\n        open('written', 'w').close()\n"
+URGENT = """    def test_urgent(self):
+        with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as link:
+            link.send(b"!", socket.MSG_OOB)
+"""
+HANGING = """    def test_hanging(self):
+        threading.Thread(target=sleep_forever).start()
+        threading.Event().wait()
+def sleep_forever():
+    threading.Event().wait()
+"""
+WRONG = "    def test_wrong(self):\n        self.fail('unsupported operand, not implemented')\n"
+COMPUTING = """    def test_computing(self):
+        deadline = time.monotonic() + 0.001
+        sum(range(20_000_000))
+        self.assertGreater(time.monotonic(), deadline)
+"""
+# Both are held often, but only the second fails.
+THREADED = """    def test_calm(self):
+        work(calm)
+    def test_racy(self):
+        work(racy)
+        self.fail()
+def work(action):
+    threads = [threading.Thread(target=action) for _ in range(3)]
+    [it.start() for it in threads], [it.join() for it in threads]
+def calm():
+    for number in range(3000):
+        str(number)
+def racy():
+    for number in range(3000):
+        str(number)
+"""
+GO = """package a
+import ("syscall"; "testing"; "time")
+func TestEarlyWrong(t *testing.T) { t.Fail() }
+func TestQueue(t *testing.T) {
+    if _, _, errno := syscall.Syscall(syscall.SYS_MSGGET, 0, 0600, 0); errno != 0 { t.Fail() }
+}
+func TestLateWrong(t *testing.T) { t.Fail() }
+func TestLeak(t *testing.T) {
+    answers := make(chan int)
+    go func() { answers <- 42 }()
+    go func() { time.Sleep(time.Hour) }()
+    time.Sleep(time.Second)
+}
+"""
+RUST = """extern "C" { fn msgget(key: i32, flags: i32) -> i32; }
+#[test] fn a_queue_can_be_opened() { assert!(unsafe { msgget(0, 0o600) } >= 0) }
+#[test] fn wrong() { std::thread::sleep(std::time::Duration::from_secs(1)); panic!() }
+"""
+
+
+class Verdicts(WithSuite):
+    def suite(self, *tests):
+        (self.folder / "test_t.py").write_text(HEADER + "".join(tests))
+
+    def saved(self):
+        return list(self.folder.glob("ovid-regressions/*.toml"))
+
+    def outside(self):
+        listener = socket.create_server(("127.0.0.1", 0))
+        self.addCleanup(listener.close)
+        return OUTSIDE.format(listener.getsockname()[1])
+
+    def test_a_test_that_always_fails_is_not_flaky_and_not_saved(self):
+        self.suite(BROKEN, FLAKY, SOUND)
+        report = self.search("--saved-failures", "on", "--", *UNITTEST, status=1, seeds=8)
+        self.assertEqual(report["not_flaky"], [{"name": "test_t.T.test_broken"}])
+        self.assertEqual(verdicts(report)["test_t.T.test_flaky"], "failed")
+        self.assertEqual(self.saved(), [])
+        self.assertIn("add --compare", self.text)
+        self.assertIn("Result: INVALID, with a failure in 8 of 8 seeds.", self.text)
+
+    def test_a_few_seeds_call_no_test_steady(self):
+        self.suite(BROKEN)
+        self.assertNotIn("not_flaky", self.search("--", *UNITTEST, status=1))
+
+    def test_a_test_that_passes_only_on_linux_has_no_verdict(self):
+        self.suite(self.outside(), SOUND, WRITER)
+        report = self.search("--compare", "--", *UNITTEST, status=2)
+        [failure] = report["not_flaky"]
+        self.assertEqual((failure["name"], failure["linux"]), ("test_t.T.test_outside", "passed"))
+        self.assertIn("servers that run on this machine", failure["difference"])
+        self.assertEqual(verdicts(report)["test_t.T.test_outside"], "unknown")
+        self.assertNotIn("INVALID", self.text)
+        self.assertEqual((self.folder / "written").exists(), "in its real folder" in self.text)
+
+    def test_a_test_that_fails_on_linux_too_still_fails(self):
+        self.suite(BROKEN, self.outside())
+        report = self.search("--compare", "--", *UNITTEST, status=1)
+        self.assertEqual([failure["linux"] for failure in report["not_flaky"]], ["failed", "passed"])
+        self.assertEqual(
+            verdicts(report), {"test_t.T.test_broken": "failed", "test_t.T.test_outside": "unknown"}
+        )
+
+    def test_the_run_on_linux_has_its_own_reports_of_maven(self):
+        xml = "<testsuite><testcase classname='A' name='b'><failure/></testcase></testsuite>"
+        self.put("new", xml)
+        self.put(
+            "mvnw", "#!/bin/sh\nmkdir -p target/surefire-reports; cp new target/surefire-reports/TEST-A.xml\n"
+        )
+        report = self.search("--compare", "--", "./mvnw", "test", status=1)
+        self.assertEqual(report["not_flaky"], [{"name": "A.b", "linux": "failed"}])
+
+    def test_a_refused_call_does_not_end_the_search(self):
+        self.suite(URGENT, SOUND)
+        report = self.search("--", *UNITTEST, status=2, seeds=3)
+        self.assertEqual(len(report["seeds"]), 3)
+        self.assertEqual(
+            verdicts(report), {"test_t.T.test_urgent": "unknown", "test_t.T.test_sound": "passed"}
+        )
+
+    def test_a_refused_call_excuses_only_the_test_that_makes_it(self):
+        self.suite(BROKEN, URGENT, WRONG)
+        found = verdicts(self.search("--", *UNITTEST, status=1))
+        names = [f"test_t.T.test_{name}" for name in ("broken", "urgent", "wrong")]
+        self.assertEqual([found[name] for name in names], ["failed", "unknown", "failed"])
+        self.assertIn("urgent TCP data", self.text)
+
+    def test_a_missing_call_excuses_only_a_test_that_names_its_error(self):
+        openat2 = """    def test_missing(self):
+        libc = __import__("ctypes").CDLL(None, use_errno=True)
+        libc.syscall(437, 0, 0, 0, 0)
+        self.fail(os.strerror(__import__("ctypes").get_errno()))
+"""
+        self.suite(openat2, WRONG)
+        found = verdicts(self.search("--", *UNITTEST, status=1, seeds=1))
+        self.assertEqual(found, {"test_t.T.test_missing": "unknown", "test_t.T.test_wrong": "failed"})
+
+    def test_a_refused_call_in_an_import_excuses_all_later_tests(self):
+        self.suite(WRONG, URGENT.replace("test_urgent", "send"), "try: T().send()\nexcept OSError: pass\n")
+        self.assertEqual(verdicts(self.search("--", *UNITTEST, status=2)), {"test_t.T.test_wrong": "unknown"})
+
+    def test_go_has_the_same_rule_and_a_note_on_blocked_goroutines(self):
+        self.require("go")
+        self.put("go.mod", "module example.org/a\ngo 1.18\n")
+        self.put("a_test.go", GO)
+        self.assertEqual(
+            verdicts(self.search("--", "go", "test", status=1, seeds=1)),
+            {
+                "TestEarlyWrong": "failed",
+                "TestQueue": "unknown",
+                "TestLateWrong": "failed",
+                "TestLeak": "passed",
+            },
+        )
+        self.search("--test", "TestLeak", "--", "go", "test", status=0)
+        self.assertRegex(self.text, r"still blocked in `chan send` .*\n +a_test\.go:10 in a\.TestLeak")
+        self.assertEqual(self.text.count("A goroutine"), 1)
+
+    def test_the_parallel_tests_of_rust_are_told_apart_by_their_threads(self):
+        self.require("cargo")
+        self.put("Cargo.toml", '[package]\nname = "a"\nversion = "0.1.0"\n')
+        self.put("src/lib.rs", RUST)
+        found = verdicts(self.search("--", "cargo", "test", status=1, seeds=1))
+        self.assertEqual(found, {"a_queue_can_be_opened": "unknown", "wrong": "failed"})
+
+    def test_a_test_that_may_time_a_computation_gets_a_note(self):
+        self.suite(BROKEN, COMPUTING)
+        self.search("--", *UNITTEST, status=1, seeds=5)
+        self.assertRegex(self.text, r"test_computing\n +Note: it computes for long")
+
+    def test_a_report_names_only_the_holds_of_the_failed_test(self):
+        self.suite(THREADED, "class U(unittest.TestCase):\n    test_calm = T.test_calm\n")
+        held_in = []
+        # About every second seed has a hold there, and which ones do depends on the folder's path.
+        for seed in range(1, 41):
+            self.search("--seed", seed, "--", *UNITTEST, status=1, seeds=1)
+            holds = self.text.partition("holds during the failed test")[2]
+            held_in += re.findall(r" ms at [a-z -]*test_t\.py:\d+ in (\w+)", holds)
+            if seed >= 4 and "racy" in held_in:
+                break
+        self.assertIn("racy", held_in)
+        self.assertNotIn("calm", held_in)
+
+    def test_a_hang_shows_every_stack(self):
+        self.suite(HANGING)
+        self.search("--", *UNITTEST, status=1, seeds=1)
+        stacks = self.text.partition("its threads were here")[2]
+        self.assertRegex(stacks, r"test_t\.py:\d+ in T.test_hanging")
+        self.assertRegex(stacks, r"test_t\.py:\d+ in sleep_forever")
+        self.assertNotRegex(stacks, "ovid_reporter|_testMethodName")

@@ -21,6 +21,11 @@ fn a_double_click_logs_in_once_and_a_name_of_dots_is_refused() {
     page.evaluate(
         "document.querySelector('#nick').value = '..'; document.querySelector('#register').checked = true",
     );
+    // A refusal makes the page ask for the chat's rules again. Once it shows, the next click must count.
+    page.evaluate(
+        "const direct = fetch, pause = () => new Promise((resolve) => setTimeout(resolve, 500));
+        fetch = async (path, options) => (path === 'v1/service' && await pause(), direct(path, options))",
+    );
     submit(&mut page, "#password", "open sesame");
     see(&mut page, "#enter-error", "a name cannot be . or ..");
 

@@ -59,9 +59,10 @@ async function enter(form) {
     byId("enter").hidden = true;
     await start();
   } catch (error) {
-    setText(byId("enter-error"), error.message);
     // The admin may have changed who can register.
     chat.service = await ask("GET", "service").catch(() => chat.service);
+    // Only now, because the form ignores another attempt until this function has returned.
+    setText(byId("enter-error"), error.message);
     offerToEnter();
   }
 }

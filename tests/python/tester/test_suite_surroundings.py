@@ -114,6 +114,18 @@ class Folders(InWorkspace):
             done = subprocess.run(["sh", "script.sh"], check=False, **native)
             self.assertEqual(done.returncode, 0, done.stderr)
 
+    def test_the_limits_are_those_of_the_shell(self):
+        opens = f"{sys.executable} -S -c 'files = [open(\"script.sh\") for _ in range(1500)]'"
+        script = f'set -e; {opens}; test "$(ulimit -Sn) $(ulimit -Hn) $(ulimit -Ss)" = "2000 3000 16384"'
+        shell = ["sh", "-c", 'ulimit -Sn $0 && ulimit -Hn 3000 && ulimit -Ss 16384 && exec "$@"']
+        self.run_script(script, prefix=[*shell, "2000"])
+        report = self.results / "report.json"
+        said = self.run_script(script, "--compare", "--json", report, prefix=[*shell, "1400"], status=1)
+        self.assertIn("fails on Linux too", said)
+        replay = shlex.split(json.loads(report.read_text())["shown"]["replay"])[2:]
+        said = self.ovid("--store", self.results / "store", *replay, prefix=[*shell, "2000"], status=2)
+        self.assertIn("differ in the limits of `ulimit`", said)
+
     def test_other_temporary_files_are_hidden_unless_a_variable_names_them(self):
         named, other = self.new_folder("/tmp"), self.new_folder("/tmp")
         self.put(named / "data", "")

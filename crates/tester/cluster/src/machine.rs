@@ -280,6 +280,7 @@ impl Machine {
         let mut program = Program::new("/bin/sh", self.folder(), 0);
         program.reports_missing_calls = true;
         program.is_users_test = !is_service && surroundings.trees.is_some();
+        program.limits = surroundings.trees.is_some().then(ovid_engine::user_limits);
         program.arguments = vec!["-c".into(), script.into()];
         let own = commands[0].env.iter().map(|(name, value)| (name.into(), value.into()));
         let mut environment = surroundings.environment.clone();

@@ -30,8 +30,8 @@ mod shape;
 pub use ovid_stepper::{
     BOOT_NS, Command, Coverage, CoveredLine, Discard, DiskUse, EPOCH_NS, Error, FileAttributes, Files,
     FixedHasher, Focus, Hold, Host, Image, Incident, IncidentKind, Mount, MountSource, Notice, PowerLoss,
-    Preemption, Program, Resource, Root, RootMount, Share, SourceLine, Strategy, Stream, pin_thread,
-    without_session,
+    Preemption, Program, Resource, Root, RootMount, Share, SourceLine, Strategy, Stream, UserLimits,
+    pin_thread, user_limits, without_session,
 };
 
 pub use self::call_log::{CallLog, Comparison};

@@ -54,7 +54,8 @@ impl RunHash {
     #[must_use]
     pub fn with_surroundings(mut self, folder: &Path, epoch_ns: u64) -> Self {
         self.conditions.resize(IMAGES + 1, 0);
-        self.conditions.extend([digest(&folder), digest(&epoch_ns)].map(|it| (it & 0xfff) as u16));
+        let digests = [digest(&folder), digest(&epoch_ns), digest(&ovid_engine::user_limits())];
+        self.conditions.extend(digests.map(|it| (it & 0xfff) as u16));
         assert_eq!(self.conditions.len(), CONDITIONS.len());
         self
     }
@@ -133,7 +134,7 @@ fn digest(value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-const CONDITIONS: [&str; 10] = [
+const CONDITIONS: [&str; 11] = [
     "the version of ovid",
     "the files under test",
     "the installed programs",
@@ -144,6 +145,7 @@ const CONDITIONS: [&str; 10] = [
     "the images",
     "the path of the folder",
     "the date",
+    "the limits of `ulimit`",
 ];
 /// The place of that condition. Every hash has the earlier ones.
 const IMAGES: usize = 7;

@@ -227,3 +227,8 @@ impl Stepper {
 
 /// Does nothing on this platform.
 pub fn pin_thread(_: usize) {}
+
+/// No program inherits any on this platform.
+pub fn user_limits() -> crate::UserLimits {
+    crate::UserLimits::default()
+}

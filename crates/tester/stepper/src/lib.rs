@@ -66,6 +66,7 @@ mod shared;
 mod strategy;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod sys;
+mod user_limits;
 // `build.rs` compiles it. This declaration is for rustfmt.
 #[cfg(any())]
 mod guest;
@@ -91,9 +92,10 @@ pub use self::hash::FixedHasher;
 pub use self::host::supervise;
 pub use self::incident::{Incident, IncidentKind};
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
-pub use self::linux::{Gdb, Keyboard, Stepper, pin_thread};
+pub use self::linux::{Gdb, Keyboard, Stepper, pin_thread, user_limits};
 pub use self::session::without_session;
 pub use self::strategy::Strategy;
+pub use self::user_limits::UserLimits;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
 /// `stall_limit`, `cancel`, `patches_calls`, `logs_calls` and `reports_missing_calls` are equal.
@@ -136,6 +138,8 @@ pub struct Program {
     pub disk_bytes_max: Option<u64>,
     /// The most memory that its processes may use together.
     pub memory_bytes_max: Option<u64>,
+    /// Replaces some of the limits on resources, which otherwise start the same on every machine.
+    pub limits: Option<UserLimits>,
     /// The absolute paths of the machine's Unix sockets that it can connect to. A run that does so may not
     /// repeat.
     pub machine_sockets: Vec<PathBuf>,
@@ -172,6 +176,7 @@ impl Program {
             power_loss: PowerLoss::Harmless,
             disk_bytes_max: None,
             memory_bytes_max: None,
+            limits: None,
             machine_sockets: Vec::new(),
             report_file: None,
             patches_calls: true,

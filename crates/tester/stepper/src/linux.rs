@@ -124,6 +124,7 @@ pub use self::gdb::Gdb;
 use self::ids::Ids;
 use self::interfaces::Interface;
 pub use self::keyboard::Keyboard;
+pub use self::limits::user_limits;
 use self::memory::MemoryLimit;
 use self::observers::Observers;
 use self::processes::Processes;
@@ -502,6 +503,8 @@ impl Drop for Stepper {
 }
 
 fn prepare_tracer(program: &Program) {
+    // The first call keeps the limits, so it must come before any is raised.
+    user_limits();
     sys::raise_file_limit();
     if program.host.is_some() {
         sys::hide_this_process();

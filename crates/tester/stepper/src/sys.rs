@@ -328,16 +328,20 @@ pub(crate) fn raise_file_limit() {
     set_soft_limit(libc::RLIMIT_NOFILE, u64::MAX);
 }
 
+/// This process's soft and hard limit on a resource.
+pub(crate) fn limit(resource: libc::__rlimit_resource_t) -> [u64; 2] {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: `limit` outlives the call.
+    unsafe { libc::getrlimit(resource, &raw mut limit) };
+    [limit.rlim_cur, limit.rlim_max]
+}
+
 /// Sets the soft limit to `value`, capped at the hard limit. This is async-signal-safe.
 pub(crate) fn set_soft_limit(resource: libc::__rlimit_resource_t, value: u64) {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` outlives both calls.
-    unsafe {
-        if libc::getrlimit(resource, &raw mut limit) == 0 {
-            limit.rlim_cur = value.min(limit.rlim_max);
-            libc::setrlimit(resource, &raw const limit);
-        }
-    }
+    let [_, hard] = limit(resource);
+    let limit = libc::rlimit { rlim_cur: value.min(hard), rlim_max: hard };
+    // SAFETY: `limit` outlives the call.
+    unsafe { libc::setrlimit(resource, &raw const limit) };
 }
 
 /// The CPUs on which the calling thread may run.

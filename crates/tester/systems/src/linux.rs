@@ -193,7 +193,10 @@ impl Workspace {
         } else {
             command.arg("-c");
         }
-        command.arg(line).current_dir(&self.folder).stdin(Stdio::null()).process_group(0);
+        // ovid has raised its own limit.
+        let [open_files, _] = ovid_engine::user_limits().open_files;
+        command.arg(format!("ulimit -S -n {open_files}\n{line}"));
+        command.current_dir(&self.folder).stdin(Stdio::null()).process_group(0);
         command
     }
 }

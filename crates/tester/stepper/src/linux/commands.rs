@@ -106,6 +106,14 @@ impl Stepper {
             arch::describe_cpu(tracee, &self.shared);
         }
         self.prepare_image(tracee);
+        // The stepper has set the process up by now, which a low limit could have prevented.
+        if let Some(limits) = &program.limits
+            && self.failure.is_none()
+        {
+            self.process_mut().limits.inherit(limits);
+            self.enforce_limits(tracee)
+                .map_err(|error| Error::Start(format!("cannot set its limits: {error}")))?;
+        }
         self.failure.clone().map_or(Ok(()), Err)
     }
 

@@ -1,14 +1,29 @@
-//! The limits on resources that a process sees. They start the same on every machine.
+//! The limits on resources that a process sees. They start the same on every machine, unless the program
+//! inherits those of the user.
 //!
 //! The kernel enforces them as far as the machine's own hard limits allow. Those are not lowered, because the
 //! stepper needs spare descriptors in a process, and only a privileged user could raise them again.
 
 use std::fmt::Write as _;
+use std::sync::LazyLock;
 
 use libc::{RLIM_INFINITY as NONE, RLIMIT_NOFILE, RLIMIT_NPROC};
 
 use crate::host::tracee::Errno;
-use crate::sys;
+use crate::{UserLimits, sys};
+
+/// The limits with which this process has started.
+pub fn user_limits() -> UserLimits {
+    static LIMITS: LazyLock<UserLimits> = LazyLock::new(|| UserLimits {
+        open_files: sys::limit(RLIMIT_NOFILE).map(|it| it.min(NR_OPEN)),
+        stack_bytes: sys::limit(libc::RLIMIT_STACK),
+        file_bytes: sys::limit(libc::RLIMIT_FSIZE),
+        data_bytes: sys::limit(libc::RLIMIT_DATA),
+        locked_bytes: sys::limit(libc::RLIMIT_MEMLOCK),
+        address_space_bytes: sys::limit(libc::RLIMIT_AS),
+    });
+    *LIMITS
+}
 
 /// The soft and the hard limit of each resource.
 #[derive(Clone, Copy)]
@@ -21,6 +36,19 @@ impl Default for Limits {
 }
 
 impl Limits {
+    pub(super) fn inherit(&mut self, user: &UserLimits) {
+        for (resource, limits) in [
+            (RLIMIT_NOFILE, user.open_files),
+            (libc::RLIMIT_STACK, user.stack_bytes),
+            (libc::RLIMIT_FSIZE, user.file_bytes),
+            (libc::RLIMIT_DATA, user.data_bytes),
+            (libc::RLIMIT_MEMLOCK, user.locked_bytes),
+            (libc::RLIMIT_AS, user.address_space_bytes),
+        ] {
+            self.0[resource as usize] = limits;
+        }
+    }
+
     pub(super) fn get(&self, resource: u32) -> Result<[u64; 2], Errno> {
         self.0.get(resource as usize).copied().ok_or(Errno::INVAL)
     }

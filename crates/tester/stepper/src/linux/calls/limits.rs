@@ -70,10 +70,8 @@ impl Stepper {
         resource: u32,
         [soft, hard]: [u64; 2],
     ) -> Result<(), TraceError> {
-        let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-        // SAFETY: `limit` outlives the call.
-        unsafe { libc::getrlimit(resource, &raw mut limit) };
-        limit.rlim_cur = soft.min(limit.rlim_max);
+        let [_, most] = crate::sys::limit(resource);
+        let mut limit = libc::rlimit { rlim_cur: soft.min(most), rlim_max: most };
         // This hard limit has an effect of its own: it kills the process.
         if resource == libc::RLIMIT_CPU {
             limit.rlim_max = hard.min(limit.rlim_max);

@@ -400,7 +400,7 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
     move_pages          279 239 "?"      Absent Probed;
     kcmp                312 272 "?"      Absent Probed;
     clone3              435 435 "pz"     Absent Probed OftenFails;
-    pkey_alloc          330 289 "?"      Absent;
+    pkey_alloc          330 289 "?"      Absent OftenFails;
 
     // A program's own sandbox would hide its calls from the stepper, or forbid those that the stepper
     // injects.

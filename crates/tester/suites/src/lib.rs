@@ -17,6 +17,7 @@ mod go;
 mod gradescope;
 mod junit;
 mod libtest;
+mod output;
 mod part;
 mod preparation;
 mod progress;
@@ -33,6 +34,7 @@ use std::path::PathBuf;
 use ovid_shell::Command;
 use regex_lite::Regex;
 
+pub use self::output::Output;
 pub use self::part::{Installation, Outputs, Part, is_report, is_runner_report};
 pub use self::preparation::{BuildFailure, build};
 pub use self::progress::Progress;

@@ -6,6 +6,7 @@ use std::{fs, io};
 use ovid_shell::{Command, Ending};
 use serde_json::json;
 
+use crate::output::Output;
 use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult};
 use crate::runner::{self, Format};
 use crate::{FOLDER, Suite, ctest, go, gradescope, junit, libtest, reporters, tap, verdicts};
@@ -59,8 +60,8 @@ pub(crate) enum Silence {
 
 /// What a part has left on its host. Only what its runners write is asked for.
 pub trait Outputs {
-    fn standard_output(&self) -> io::Result<String>;
-    fn standard_error(&self) -> io::Result<String>;
+    fn standard_output(&self) -> Output;
+    fn standard_error(&self) -> Output;
     /// A file in [`FOLDER`](crate::FOLDER), or nothing if it is missing.
     fn suite_file(&self, name: &'static str) -> io::Result<String>;
     /// The reports that the part has written to `results`; see [`is_report`].
@@ -160,13 +161,13 @@ impl Part {
         outputs: &impl Outputs,
         ending: &Ending,
     ) -> io::Result<(Reading, Option<String>)> {
-        let output = outputs.standard_output()?;
-        let (mut reading, mut doubt) = self.read_runners(suite, outputs, &output)?;
+        let printed = [outputs.standard_output(), outputs.standard_error()];
+        let (mut reading, mut doubt) = self.read_runners(suite, outputs, &printed)?;
         match &self.source {
             Source::Runners | Source::Script => {
                 let has_several = matches!(self.source, Source::Script) || self.formats.len() > 1;
                 if has_several && !reading.has_failure() && !suite.is_implied {
-                    doubt = doubt.or(reporters::unreported_failure(&[&output, &outputs.standard_error()?]));
+                    doubt = doubt.or(reporters::unreported_failure(&printed));
                 }
                 if reading.is_empty() && (doubt.is_none() || ending.code != Some(0)) {
                     self.judge_silence(&mut reading, suite, ending);
@@ -181,8 +182,8 @@ impl Part {
                 }
             }
             Source::Gradescope { paths, may_print } => {
-                let printed = may_print.then(|| output.clone());
-                match first_written(outputs, paths)?.or(printed).map(|json| gradescope::read(&json)) {
+                let json = first_written(outputs, paths)?.or_else(|| may_print.then(|| printed[0].text()));
+                match json.map(|json| gradescope::read(&json)) {
                     Some(Ok(found)) => reading = found,
                     Some(Err(error)) => {
                         doubt = Some(format!("The results are not in Gradescope's format: {error}."));
@@ -191,11 +192,11 @@ impl Part {
                 }
             }
             Source::Case(name) => {
-                let printed = [output, outputs.standard_error()?];
                 let test = self.judge_case(name, suite, ending, &printed, &reading);
                 reading = Reading { tests: vec![test], ..Reading::default() };
             }
         }
+        printed.iter().try_for_each(Output::check)?;
         if suite.is_implied && ending.code == Some(0) {
             // A `once` command may repeat a failed test, and its status says whether that was enough.
             reading.tests.retain(|test| test.outcome != Outcome::Failed);
@@ -237,17 +238,21 @@ impl Part {
         &self,
         suite: &Suite,
         outputs: &impl Outputs,
-        output: &str,
+        printed: &[Output; 2],
     ) -> io::Result<(Reading, Option<String>)> {
-        let (mut reading, mut doubt) = (Reading::default(), None);
+        let (mut reading, mut doubt, output) = (Reading::default(), None, &printed[0]);
         for &format in &self.formats {
             let found = match format {
                 Format::Events => reporters::read(&outputs.suite_file(reporters::EVENTS)?),
-                Format::Go if matches!(self.source, Source::Script) && !go::is_in(output) => continue,
-                Format::Go | Format::GoBinary => go::read(output, format == Format::Go),
-                Format::Libtest => libtest::read(output, &outputs.suite_file(libtest::LIST)?, !suite.is_bare),
-                Format::GoList => go::read_list(output),
-                Format::LibtestList => libtest::read_list(output, &outputs.suite_file(libtest::LIST)?),
+                Format::Go if matches!(self.source, Source::Script) && !go::is_in(&output.text()) => continue,
+                Format::Go | Format::GoBinary => go::read(&output.text(), format == Format::Go),
+                Format::Libtest => {
+                    libtest::read(&output.text(), &outputs.suite_file(libtest::LIST)?, !suite.is_bare)
+                }
+                Format::GoList => go::read_list(&output.text()),
+                Format::LibtestList => {
+                    libtest::read_list(&output.text(), &outputs.suite_file(libtest::LIST)?)
+                }
                 Format::Junit => {
                     for xml in outputs.runner_reports()? {
                         match junit::read(&xml) {
@@ -255,7 +260,7 @@ impl Part {
                             Err(error) => doubt = Some(format!("A report is not JUnit XML: {error}.")),
                         }
                     }
-                    ctest::add_spans(&mut reading, output);
+                    ctest::add_spans(&mut reading, &output.text());
                     continue;
                 }
                 // Any script may have a file of this name for another purpose.
@@ -264,11 +269,8 @@ impl Part {
                     json.and_then(|json| gradescope::read(&json).ok()).unwrap_or_default()
                 }
                 // A runner with a reporter may print TAP too.
-                Format::Tap if reading.is_empty() => tap::read(output),
-                Format::Verdicts if reading.is_empty() => {
-                    let both = [output, &outputs.standard_error()?].join("\n");
-                    verdicts::read(&both, suite.verdicts.as_ref())
-                }
+                Format::Tap if reading.is_empty() => tap::read(&output.text()),
+                Format::Verdicts if reading.is_empty() => verdicts::read(printed, suite.verdicts.as_ref()),
                 Format::Gradescope | Format::Tap | Format::Verdicts => continue,
             };
             reading.append(&self.prefix, found);
@@ -282,7 +284,7 @@ impl Part {
         name: &str,
         suite: &Suite,
         ending: &Ending,
-        outputs: &[String],
+        outputs: &[Output],
         reading: &Reading,
     ) -> TestResult {
         let needs_report = suite.is_graded && suite.pass.is_none() && !self.formats.is_empty();
@@ -294,7 +296,7 @@ impl Part {
         } else if needs_report && !has_pass {
             Some("The runner has not reported that a test passed".to_owned())
         } else {
-            let unmatched = suite.pass.as_ref().filter(|pass| !outputs.iter().any(|it| pass.is_match(it)));
+            let unmatched = suite.pass.as_ref().filter(|pass| !outputs.iter().any(|it| it.is_match(pass)));
             unmatched.map(|_| "The output does not match `pass`".to_owned())
         };
         single_test(name, why, ending)

@@ -57,6 +57,8 @@ pub struct Reading {
     pub(crate) tests: Vec<TestResult>,
     /// The tests that have begun, but have no result.
     pub(crate) unfinished: SortedSet<String>,
+    /// The number of tests that a runner has announced, but has neither begun nor reported.
+    pub(crate) not_run: usize,
     /// A failure outside the tests.
     pub(crate) error: Option<String>,
     /// Whether a runner has reported its end.
@@ -222,6 +224,7 @@ impl Reading {
         self.unfinished.extend(other.unfinished.iter().map(named));
         self.error = self.error.take().or(other.error);
         self.spans.extend(other.spans.into_iter().map(|span| Span { test: named(&span.test), ..span }));
+        self.not_run += other.not_run;
         self.has_ended |= other.has_ended;
         self.is_cut_short |= other.is_cut_short;
         self.has_silent_runner |= other.has_silent_runner;

@@ -10,6 +10,7 @@ use std::path::Path;
 use ovid_shell::{self as shell, Command, excerpt, quotation};
 use serde::Deserialize;
 
+use crate::output::Output;
 use crate::reading::{Grading, Mark, Outcome, Reading};
 use crate::runner::Runner;
 use crate::{FOLDER, junit};
@@ -138,14 +139,14 @@ pub(crate) fn read(events: &str) -> Reading {
 }
 
 /// Looks in a script's output for the failure of a runner that has not loaded the reporter.
-pub(crate) fn unreported_failure(outputs: &[&str]) -> Option<String> {
-    let mut lines = outputs.iter().flat_map(|output| output.lines());
+pub(crate) fn unreported_failure(outputs: &[Output]) -> Option<String> {
+    let mut lines = outputs.iter().flat_map(Output::lines);
     let line =
         lines.find(|it| it.starts_with("FAILED (") || it.starts_with("FAILED ") && it.contains(".py::"))?;
     Some(format!(
         "A runner has printed a failure that ovid was not told of. A script may extend PYTHONPATH, but not \
          replace it.{}",
-        quotation(&excerpt(line))
+        quotation(&excerpt(&line))
     ))
 }
 

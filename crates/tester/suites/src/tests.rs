@@ -10,12 +10,12 @@ mod readers;
 struct Printed(&'static str);
 
 impl Outputs for Printed {
-    fn standard_output(&self) -> io::Result<String> {
-        Ok(self.0.to_owned())
+    fn standard_output(&self) -> Output {
+        self.0.into()
     }
 
-    fn standard_error(&self) -> io::Result<String> {
-        Ok(String::new())
+    fn standard_error(&self) -> Output {
+        "".into()
     }
 
     fn suite_file(&self, _: &'static str) -> io::Result<String> {

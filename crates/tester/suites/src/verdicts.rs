@@ -7,30 +7,27 @@
 use std::ops::Range;
 use std::sync::LazyLock;
 
+use ovid_shell::excerpt;
 use regex_lite::{Captures, Regex};
 
+use crate::output::{MATCH_BYTES_MAX, Output, WINDOW_BYTES, start_of_line};
 use crate::reading::{Grading, Outcome, Reading};
 
 /// `pattern` has the group `name`, and `passed` or `score`, and may span lines. A match fails if `passed`
 /// takes no part in it, or else if `score` is below `max`.
-pub(crate) fn read(output: &str, pattern: Option<&Regex>) -> Reading {
-    let text: String =
-        COLOUR.replace_all(output, "").lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
-    let mut verdicts = pattern.map_or_else(|| usual(&text), |pattern| matches(&text, pattern));
+pub(crate) fn read(outputs: &[Output], pattern: Option<&Regex>) -> Reading {
+    let mut verdicts = scan(outputs, |text| pattern.map_or_else(|| usual(text), |it| matches(text, it)));
     if verdicts.is_empty() && pattern.is_none() {
-        verdicts = usual_marks(&text);
+        verdicts = scan(outputs, usual_marks);
+        // If they exceed the script's own total, some of them are subtotals or no marks at all.
+        if verdicts.split_last().is_some_and(|(last, others)| last.is_total() && !has_room(last, others)) {
+            verdicts.clear();
+        }
     }
-    verdicts.retain(|verdict| !verdict.name.is_empty());
     let total = take_total(&mut verdicts);
     let mut reading = Reading::default();
-    for (place, Verdict { name, outcome, span, score, max }) in verdicts.iter().enumerate() {
-        // What a test prints comes before its verdict, or else between its name and the next test.
-        let details = if text[span.clone()].contains('\n') {
-            span.start..verdicts.get(place + 1).map_or(text.len(), |next| next.span.start)
-        } else {
-            place.checked_sub(1).map_or(0, |earlier| verdicts[earlier].span.end)..span.end
-        };
-        reading.add(name, *outcome, &text[details]);
+    for (place, Verdict { name, outcome, details, score, max, .. }) in verdicts.iter().enumerate() {
+        reading.add(name, *outcome, details);
         reading.tests[place].grading =
             Grading { score: *score, weight: *max, is_mark: score.is_some(), ..Grading::default() };
     }
@@ -42,10 +39,47 @@ pub(crate) fn read(output: &str, pattern: Option<&Regex>) -> Reading {
     reading
 }
 
+/// Applies `find` to one window of the outputs after the other.
+fn scan(outputs: &[Output], find: impl Fn(&str) -> Vec<Verdict>) -> Vec<Verdict> {
+    let mut lines = outputs.iter().flat_map(Output::lines).peekable();
+    // `taken` is where the last verdict of the earlier windows ends in this one.
+    let (mut all, mut text, mut taken) = (Vec::new(), String::new(), 0);
+    while lines.peek().is_some() {
+        while let Some(line) = lines.next_if(|_| text.len() < WINDOW_BYTES) {
+            let plain = if line.contains('\x1b') { COLOUR.replace_all(&line, "").into_owned() } else { line };
+            text.extend([plain.trim_end(), "\n"]);
+        }
+        let end = if lines.peek().is_some() { text.len() - MATCH_BYTES_MAX } else { text.len() };
+        let mut found = find(&text);
+        found.retain(|verdict| !verdict.name.is_empty() && verdict.span.start >= taken);
+        let mut found = found.into_iter().peekable();
+        while let Some(mut verdict) = found.next_if(|it| it.span.start < end) {
+            // What a test prints comes before its verdict, or else between its name and the next test.
+            let details = if text[verdict.span.clone()].contains('\n') {
+                verdict.span.start..found.peek().map_or(text.len(), |next| next.span.start)
+            } else {
+                taken..verdict.span.end
+            };
+            if verdict.outcome != Outcome::Passed {
+                verdict.details = excerpt(&text[details]);
+            }
+            taken = verdict.span.end;
+            all.push(verdict);
+        }
+        // The next verdict may need the lines before it.
+        let dropped = start_of_line(&text, end.saturating_sub(MATCH_BYTES_MAX));
+        text.drain(..dropped);
+        taken = taken.saturating_sub(dropped);
+    }
+    all
+}
+
 struct Verdict {
     name: String,
     outcome: Outcome,
+    /// In its window.
     span: Range<usize>,
+    details: String,
     score: Option<f64>,
     max: Option<f64>,
 }
@@ -62,7 +96,8 @@ impl Verdict {
         let outcome = if has_passed { Outcome::Passed } else { Outcome::Failed };
         let (name, whole) = (found.name("name")?.as_str().trim().to_owned(), found.get(0)?);
         let score = score.or(max.map(|max| if has_passed { max } else { 0.0 }));
-        Some(Self { name, outcome, span: offset + whole.start()..offset + whole.end(), score, max })
+        let span = offset + whole.start()..offset + whole.end();
+        Some(Self { name, outcome, span, details: String::new(), score, max })
     }
 
     fn is_total(&self) -> bool {
@@ -94,7 +129,10 @@ fn matches(text: &str, pattern: &Regex) -> Vec<Verdict> {
 fn usual(text: &str) -> Vec<Verdict> {
     let (mut verdicts, mut offset) = (Vec::new(), 0);
     for line in text.lines() {
-        let found = USUAL.iter().find_map(|pattern| Verdict::of(pattern, &pattern.captures(line)?, offset));
+        // The patterns are too slow for each line of a log.
+        let patterns = if line.contains("PASS") || line.contains("FAIL") { &USUAL[..] } else { &[] };
+        let found =
+            patterns.iter().find_map(|pattern| Verdict::of(pattern, &pattern.captures(line)?, offset));
         if let Some(mut verdict) = found.filter(|it| !TOTAL.is_match(&it.name)) {
             let reason = REASON.find(&verdict.name).filter(|_| verdict.outcome == Outcome::Failed);
             let end = reason.map_or(verdict.name.len(), |it| it.start());
@@ -106,15 +144,11 @@ fn usual(text: &str) -> Vec<Verdict> {
     verdicts
 }
 
-/// Nothing if they exceed the script's own total, since some of them are then subtotals or no marks at all.
 fn usual_marks(text: &str) -> Vec<Verdict> {
     let mut marks = matches(text, &USUAL_MARK);
     // A line such as `running 3/10` shows progress.
     marks.retain(|it| it.is_total() || [":", "..."].iter().any(|sign| text[it.span.clone()].contains(sign)));
-    match marks.split_last() {
-        Some((last, others)) if last.is_total() && !has_room(last, others) => Vec::new(),
-        _ => marks,
-    }
+    marks
 }
 
 /// Removes the last mark if it sums up the others.

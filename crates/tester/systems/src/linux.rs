@@ -17,8 +17,8 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use ovid_agent::text::{print_note, print_result};
 use ovid_search::{is_time_up, real_now};
-use ovid_shell::{Ending, describe_exit, excerpt, quotation, quoted};
-use ovid_suites::{FOLDER, Outputs, Part, Progress, Suite, TestResult};
+use ovid_shell::{Ending, describe_exit, quotation, quoted};
+use ovid_suites::{FOLDER, Output, Outputs, Part, Progress, Suite, TestResult};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Serialize;
 use serde_json::json;
@@ -78,7 +78,7 @@ fn run(test: &Test, workspace: &Workspace, is_stopped: &dyn Fn() -> bool) -> any
         let status = wait(&mut child, test.timeout, &|| is_stopped() || is_time_up())?;
         ensure!(!is_stopped(), "the run on Linux was interrupted");
         let how = status.map_or_else(|| "no end in time".to_owned(), describe_exit);
-        let tails = [workspace.standard_output()?, workspace.standard_error()?].map(|it| excerpt(&it));
+        let tails = [workspace.standard_output().excerpt()?, workspace.standard_error().excerpt()?];
         tails.join("\n").trim().clone_into(&mut results.output);
         let (code, output) = (status.and_then(|it| it.code()), quotation(&results.output));
         let ending = Ending { code, how, output, ..Ending::default() };
@@ -199,12 +199,12 @@ impl Workspace {
 }
 
 impl Outputs for Workspace {
-    fn standard_output(&self) -> io::Result<String> {
-        read(&self.home.join("out"))
+    fn standard_output(&self) -> Output {
+        Output::of_file(self.home.join("out"))
     }
 
-    fn standard_error(&self) -> io::Result<String> {
-        read(&self.home.join("err"))
+    fn standard_error(&self) -> Output {
+        Output::of_file(self.home.join("err"))
     }
 
     fn suite_file(&self, name: &'static str) -> io::Result<String> {

@@ -142,7 +142,7 @@ fn many_failures_are_read_quickly() {
 fn a_script_names_a_test_alike_in_a_pass_and_in_a_failure() {
     let output = "--- wc test: PASS\n[PASS] Part 1: small (0.2s)\nFAIL: double (two)\nFAIL: large (expected 50)\n\
                   slow ... FAILED: no answer\n*** PASSED ALL TESTS\nPASSED: 3\n# FAIL:  0\nPASSED: 2 of 5\n";
-    let tests = crate::verdicts::read(output, None).tests;
+    let tests = crate::verdicts::read(&[output.into()], None).tests;
     let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.outcome == Outcome::Passed)).collect();
     let passed = [("wc test", true), ("Part 1: small", true)];
     assert_eq!(found, [&passed[..], &[("double (two)", false), ("large", false), ("slow", false)]].concat());
@@ -158,7 +158,8 @@ fn a_number_sign_in_tap_may_belong_to_the_name() {
 #[test]
 fn a_pattern_for_verdicts_may_span_lines() {
     let pattern = regex_lite::Regex::new(r"Testing (?<name>\w+)\n(?<passed>Passed)?").unwrap();
-    let tests = crate::verdicts::read("Testing a\r\nPassed\nTesting b\nlost it\n", Some(&pattern)).tests;
+    let tests =
+        crate::verdicts::read(&["Testing a\r\nPassed\nTesting b\nlost it\n".into()], Some(&pattern)).tests;
     let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.message.as_str())).collect();
     assert_eq!(found, [("a", ""), ("b", "Testing b\nlost it")]);
 }
@@ -175,12 +176,12 @@ fn marks(reading: &Reading) -> String {
 #[test]
 fn marks_keep_repeated_names_apart_and_their_total_is_no_test() {
     let output = "running 1/2\na: 10/10\na[2]: 1/1\nb ... 2.5 / 5 points\na: -1/10\nTotal 12.5/26\n";
-    let reading = crate::verdicts::read(output, None);
+    let reading = crate::verdicts::read(&[output.into()], None);
     assert_eq!(marks(&reading), "a 10/10, a[2] 1/1, b 2.5/5, a[3] -1/10, (overall) 12.5/26");
     assert_eq!(outline(&reading), "+a +a[2] -b -a[3] ~(overall)");
-    assert_eq!(marks(&crate::verdicts::read("Final grade: 7 out of 9\n", None)), "Final grade 7/9");
-    assert_eq!(marks(&crate::verdicts::read("a: 1/1\nPart 1: 1/1\nTotal: 1/1\n", None)), "");
-    assert_eq!(marks(&crate::verdicts::read("acks: 2/3\na: PASS\n", None)), "a -/-");
+    assert_eq!(marks(&crate::verdicts::read(&["Final grade: 7 out of 9\n".into()], None)), "Final grade 7/9");
+    assert_eq!(marks(&crate::verdicts::read(&["a: 1/1\nPart 1: 1/1\nTotal: 1/1\n".into()], None)), "");
+    assert_eq!(marks(&crate::verdicts::read(&["acks: 2/3\na: PASS\n".into()], None)), "a -/-");
 }
 
 #[test]
@@ -193,7 +194,7 @@ fn a_pattern_captures_marks() {
         (r"(?<name>\w+) \d+/\d+ (?<passed>ok)?", "a 1/2 ok", "a -/-"),
     ] {
         let pattern = regex_lite::Regex::new(pattern).unwrap();
-        assert_eq!(marks(&crate::verdicts::read(output, Some(&pattern))), expected);
+        assert_eq!(marks(&crate::verdicts::read(&[output.into()], Some(&pattern))), expected);
     }
 }
 

@@ -9,7 +9,8 @@ use ovid_cluster::{Cluster, News, Sign};
 use ovid_engine::{BOOT_NS, Engine, Files, Incident, IncidentKind, Notice};
 use ovid_shell::{Ending, quotation};
 use ovid_suites::{
-    Difference, DifferenceKind, FOLDER, Mark, Outputs, Phase, Reading, Suite, is_report, is_runner_report,
+    Difference, DifferenceKind, FOLDER, Mark, Output, Outputs, Phase, Reading, Suite, is_report,
+    is_runner_report,
 };
 use serde_json::json;
 
@@ -166,12 +167,12 @@ impl Tester<'_> {
 }
 
 impl Outputs for HostOutputs<'_, '_> {
-    fn standard_output(&self) -> io::Result<String> {
-        read_text(fs::File::open(&self.cluster.logs(self.host)[0])?)
+    fn standard_output(&self) -> Output {
+        Output::of_file(self.cluster.logs(self.host)[0].clone())
     }
 
-    fn standard_error(&self) -> io::Result<String> {
-        read_text(fs::File::open(&self.cluster.logs(self.host)[1])?)
+    fn standard_error(&self) -> Output {
+        Output::of_file(self.cluster.logs(self.host)[1].clone())
     }
 
     fn suite_file(&self, name: &'static str) -> io::Result<String> {

@@ -51,6 +51,8 @@ pub struct Blueprint {
     pub longest_fault: Duration,
     /// The most servers that one fault hits.
     pub victims_max: usize,
+    /// Whether the user has written a file. Otherwise no message may name one of its keys or lines.
+    pub has_file: bool,
     pub limits: Limits,
     /// The Unix sockets of the machine that the hosts can reach.
     pub machine_sockets: Vec<PathBuf>,

@@ -340,7 +340,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// The end of what a host's process has printed to standard output and to standard error.
-    pub(crate) fn tails(&self, host: u32) -> Vec<String> {
+    pub fn tails(&self, host: u32) -> Vec<String> {
         let outputs = self.nodes[&host].process.iter().flat_map(|process| &process.outputs);
         outputs.map(|(_, tail)| String::from_utf8_lossy(tail).into_owned()).collect()
     }

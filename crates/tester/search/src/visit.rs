@@ -163,6 +163,17 @@ impl Visit {
         Ok(self.agent.is_some() || self.site.hash.is_some())
     }
 
+    /// Call this before a program that hangs is killed, if the run fails for that. Its true end would not show
+    /// the program.
+    pub fn look_if_at_end(&self, engine: &mut Engine) -> anyhow::Result<()> {
+        let is_at_end = self.moment.as_ref().is_some_and(|(it, _)| "end".parse().as_ref() == Ok(it));
+        if is_at_end && lock(&self.text).is_none() && !self.cancel.load(Ordering::Relaxed) {
+            engine.stop_at_end().map_err(|why| anyhow!(why))?;
+            self.look(engine)?;
+        }
+        Ok(())
+    }
+
     /// Call this at the end of the run, before its programs are killed.
     pub fn end(&self, engine: &mut Engine) -> anyhow::Result<()> {
         if self.cancel.load(Ordering::Relaxed) {

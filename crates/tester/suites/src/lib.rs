@@ -6,12 +6,16 @@
 //! from an autograder for [`gradescope`] or from a script's [`verdicts`]. Its [`timeline`] says what may have
 //! made a test fail. [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
 //!
+//! The [`output`] of a part is read as a stream. A [`watchdog`] ends a part that makes no progress, and a
+//! [`catalog`] keeps the results of many seeds in the space of one.
+//!
 //! This crate does not depend on a cluster. The caller runs each part and provides its [`Outputs`].
 //!
 //! **Invariant.** A seed is valid only if a test has passed, none has failed, and every runner has reported
 //! its own end. A failure outranks any other report about the same test. An exit status alone passes a
 //! test only if no known runner has started.
 
+mod catalog;
 mod ctest;
 mod go;
 mod gradescope;
@@ -28,13 +32,15 @@ mod tap;
 mod timeline;
 pub mod totals;
 mod verdicts;
+mod watchdog;
 
 use std::path::PathBuf;
 
 use ovid_shell::Command;
 use regex_lite::Regex;
 
-pub use self::output::Output;
+pub use self::catalog::{Catalog, Detail, PackedTests};
+pub use self::output::{Output, read_report};
 pub use self::part::{Installation, Outputs, Part, is_report, is_runner_report};
 pub use self::preparation::{BuildFailure, build};
 pub use self::progress::Progress;
@@ -42,6 +48,7 @@ pub use self::reading::{Failure, FirstFailure, Grading, Mark, Outcome, Reading, 
 pub use self::reporters::{files_for_imports, watch_imports_in};
 pub use self::runner::{ends_with_known_runner, ends_with_runner};
 pub use self::timeline::{Difference, DifferenceKind};
+pub use self::watchdog::{Expiry, Timeouts, Watchdog};
 
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they follow from flags")]
@@ -90,11 +97,6 @@ impl Suite {
     pub fn is_autograder(&self) -> bool {
         let mut words = self.command.iter().flat_map(|command| ovid_shell::commands(&command.text)).flatten();
         words.any(|word| word.name() == gradescope::PROGRAM)
-    }
-
-    /// Whether a command is that of one of the `cases`.
-    pub fn is_case(&self, command: &Command) -> bool {
-        self.parts().iter().any(|part| part.is_case() && part.command.text == command.text)
     }
 
     pub fn parts(&self) -> &[Part] {

@@ -112,6 +112,30 @@ impl Tail {
     }
 }
 
+/// Reads a file with results. A report in XML may include all that its tests have printed, of which a long
+/// stretch keeps only its ends.
+pub fn read_report(file: impl io::Read) -> io::Result<String> {
+    let (mut reader, mut text, mut line) = (BufReader::new(file), Vec::new(), Vec::new());
+    // Where the lines begin that are wholly inside an element with output.
+    let mut inside: Option<usize> = None;
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        let last = |tags: [&str; 2]| {
+            tags.iter().filter_map(|tag| memchr::memmem::rfind(&line, tag.as_bytes())).max()
+        };
+        let (start, end) = (last(["<system-out>", "<system-err>"]), last(["</system-out>", "</system-err>"]));
+        let has_markup = start.is_some() || end.is_some() || last(["<![CDATA[", "]]>"]).is_some();
+        text.append(&mut line);
+        if has_markup {
+            let is_inside = if start.is_some() || end.is_some() { start > end } else { inside.is_some() };
+            inside = is_inside.then_some(text.len());
+        } else if let Some(from) = inside.filter(|from| text.len() - from > 2 * PRINTED_BYTES_KEPT) {
+            let cut = memchr::memrchr(b'\n', &text[from..text.len() - PRINTED_BYTES_KEPT]);
+            text.drain(from..cut.map_or(from, |newline| from + newline + 1));
+        }
+    }
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
 /// The start of the line that has this byte.
 pub(crate) fn start_of_line(text: &str, at: usize) -> usize {
     memchr::memrchr(b'\n', &text.as_bytes()[..at]).map_or(0, |newline| newline + 1)
@@ -137,6 +161,7 @@ fn read_line(reader: &mut impl BufRead) -> io::Result<Option<String>> {
 /// A pattern is matched against so much text at a time. Consecutive windows overlap by the longest match.
 pub(crate) const WINDOW_BYTES: usize = 16 << 20;
 pub(crate) const MATCH_BYTES_MAX: usize = 1 << 20;
+const PRINTED_BYTES_KEPT: usize = 16 << 10;
 const LINE_END_BYTES: usize = 1 << 20;
 /// Both are at least what an excerpt shows.
 const TAIL_LINES_MAX: usize = 25;
@@ -159,6 +184,19 @@ mod tests {
         let lines: Vec<_> = Output::from(&*text).lines().collect();
         assert!(lines[0].starts_with("start") && lines[0].ends_with("end"));
         assert!(lines[0].len() <= 2 * LINE_END_BYTES && lines[1] == "next");
+    }
+
+    #[test]
+    fn a_report_keeps_only_the_end_of_what_its_tests_have_printed() {
+        let log = "a line of a log\n".repeat(20_000);
+        let xml = format!(
+            "<testsuite><testcase name='a'><failure/><system-out><![CDATA[{log}cause\n]]></system-out>\n\
+             </testcase>\n{}</testsuite>",
+            "<testcase name='b'/>\n".repeat(2000)
+        );
+        let short = read_report(xml.as_bytes()).unwrap();
+        let tests = crate::junit::read(&short).unwrap().tests;
+        assert!(short.len() < 100_000 && tests.len() == 2001 && tests[0].message.ends_with("cause"));
     }
 
     #[test]

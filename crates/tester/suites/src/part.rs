@@ -133,7 +133,7 @@ impl Part {
         &self.command
     }
 
-    pub(crate) fn is_case(&self) -> bool {
+    pub fn is_case(&self) -> bool {
         matches!(self.source, Source::Case(_))
     }
 
@@ -232,6 +232,20 @@ impl Part {
             doubt = doubt.or_else(|| Some(format!("A runner of `{}` reported no tests.", self.title)));
         }
         Ok((reading, doubt))
+    }
+
+    /// What a part that still runs has reported.
+    pub fn read_so_far(&self, suite: &Suite, outputs: &impl Outputs) -> io::Result<Reading> {
+        let printed = [outputs.standard_output(), outputs.standard_error()];
+        let (mut reading, _) = self.read_runners(suite, outputs, &printed)?;
+        if let Source::Junit(path) = &self.source {
+            // The last report may be incomplete.
+            for found in outputs.reports(path)?.iter().flat_map(|xml| junit::read(xml)) {
+                reading.append("", found);
+            }
+        }
+        printed.iter().try_for_each(Output::check)?;
+        Ok(reading)
     }
 
     fn read_runners(

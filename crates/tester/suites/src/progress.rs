@@ -22,6 +22,8 @@ pub struct Progress {
     is_reported: bool,
     /// Whether a part has ended, or may have, before it named all its tests.
     pub may_lack_tests: bool,
+    /// The number of announced tests that have not begun.
+    pub not_run: usize,
     /// The number of tests that have failed while errors were allowed.
     pub allowed_failures: usize,
     /// They say which results rest on an exit status alone.
@@ -102,6 +104,7 @@ impl Progress {
     /// Takes the results of a part that counts. `doubt` says why some may be missing.
     pub fn add(&mut self, suite: &Suite, reading: Reading, doubt: Option<String>) {
         self.may_lack_tests |= doubt.is_some() || !reading.is_complete();
+        self.not_run += reading.not_run;
         self.doubt = self.doubt.take().or(doubt);
         self.is_reported |= reading.has_ended || !reading.tests.is_empty();
         self.notes.extend(reading.note);

@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 use ovid_shell::excerpt;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct TestResult {
     pub name: String,
     pub outcome: Outcome,
@@ -216,6 +216,13 @@ impl Reading {
             self.unfinished.extend(self.tests.last().map(|test| test.name.clone()));
             self.error.get_or_insert_with(|| "The runner did not report its end.".to_owned());
         }
+    }
+
+    /// Keeps only the results of a part that was stopped through no fault of a test.
+    #[must_use]
+    pub fn interrupted(self) -> Self {
+        let Self { tests, not_run, spans, .. } = self;
+        Self { tests, not_run, spans, is_cut_short: true, ..Self::default() }
     }
 
     pub(crate) fn append(&mut self, prefix: &str, other: Self) {

@@ -1,5 +1,7 @@
 //! Each test over all seeds: its verdict, its failure rate and a seed to replay.
 
+use std::sync::Arc;
+
 use ovid_agent::sorted::SortedMap;
 use ovid_checkers::history::Validity;
 use serde::Serialize;
@@ -11,12 +13,12 @@ pub struct Sample<'a> {
     pub seed: u64,
     pub validity: Validity,
     pub replay: Option<&'a str>,
-    pub tests: &'a [TestResult],
+    pub tests: Vec<Arc<TestResult>>,
 }
 
 #[derive(Default, Serialize)]
 pub struct Total<'a> {
-    pub name: &'a str,
+    pub name: String,
     pub verdict: Verdict,
     /// The numbers of seeds in which it has passed or failed, has failed, and was skipped.
     runs: usize,
@@ -25,7 +27,7 @@ pub struct Total<'a> {
     /// These describe its first failure.
     seed: Option<u64>,
     pub replay: Option<&'a str>,
-    pub message: &'a str,
+    pub message: String,
 }
 
 /// In the order of the table.
@@ -42,15 +44,15 @@ pub enum Verdict {
 
 pub fn totals<'a>(samples: impl Iterator<Item = Sample<'a>>, chosen: &'a [String]) -> Vec<Total<'a>> {
     let mut totals = SortedMap::new();
-    let new = |name| Total { name, ..Total::default() };
+    let new = |name: &String| Total { name: name.clone(), ..Total::default() };
     for sample in samples {
-        for test in sample.tests {
-            totals.entry(&test.name).or_insert_with(|| new(&test.name)).add(test, &sample);
+        for test in &sample.tests {
+            totals.entry(test.name.clone()).or_insert_with(|| new(&test.name)).add(test, &sample);
         }
         for name in
             chosen.iter().filter(|&name| sample.tests.iter().all(|test| !crate::covers(name, &test.name)))
         {
-            let total = totals.entry(name).or_insert_with(|| new(name));
+            let total = totals.entry(name.clone()).or_insert_with(|| new(name));
             total.verdict = total.verdict.min(Verdict::Unknown);
         }
     }
@@ -95,7 +97,7 @@ impl<'a> Total<'a> {
         }
     }
 
-    fn add(&mut self, test: &'a TestResult, sample: &Sample<'a>) {
+    fn add(&mut self, test: &TestResult, sample: &Sample<'a>) {
         let verdict = match test.outcome {
             Outcome::Skipped => Verdict::Skipped,
             Outcome::Passed => Verdict::Passed,
@@ -106,7 +108,7 @@ impl<'a> Total<'a> {
         };
         if verdict < self.verdict || self.verdict == Verdict::Skipped {
             self.verdict = verdict;
-            self.message = &test.message;
+            self.message.clone_from(&test.message);
             if test.outcome == Outcome::Failed {
                 self.seed = Some(sample.seed);
                 self.replay = sample.replay;

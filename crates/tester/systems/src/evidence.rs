@@ -4,6 +4,7 @@
 //! evidence has no [`Gap`], and blames the system only for what ovid cannot have caused.
 
 use std::fmt;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
@@ -68,6 +69,9 @@ pub(crate) struct Evidence {
     /// Whether the suite may have more tests than it has reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_lack_tests: bool,
+    /// The number of tests that a runner has announced, but not begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) not_run: Option<NonZeroUsize>,
     /// The numbers of tests that have failed, and of requests that were unavailable, while that was allowed.
     #[serde(default)]
     pub(crate) allowed_failures: usize,
@@ -263,6 +267,7 @@ impl Evidence {
         self.suspects_addresses &= !log.suite.has_results();
         self.notes.extend(log.suite.notes.iter().cloned());
         self.may_lack_tests = log.suite.may_lack_tests;
+        self.not_run = NonZeroUsize::new(log.suite.not_run);
         let (tests, gap) = std::mem::take(&mut log.suite).finish(suite);
         self.tests = tests;
         self.gap = self.gap.take().or(gap.map(Gap::MissingTests));

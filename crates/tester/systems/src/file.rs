@@ -109,6 +109,7 @@ impl System {
             line.clone_into(&mut command.text);
         }
         system.cluster.test_hosts = system.test.hosts(None);
+        system.cluster.has_file = false;
         let mut digest = FixedHasher::default();
         digest.write(line.as_bytes());
         Self { digest: digest.finish(), inherits: true, ..system }
@@ -220,6 +221,7 @@ impl System {
             victims_max: usize::try_from(number("victims", 1..=HOSTS_MAX, HOSTS_MAX)?)
                 .expect("a small number"),
             limits: limits(&top)?,
+            has_file: true,
             machine_sockets: absolute_paths(&top, MACHINE_SOCKETS)?,
             node_files: NodeFiles::Changed,
             sanitizers: top.get("sanitizers").map_or(Ok(Policy::Fail), policy)?,

@@ -46,6 +46,7 @@ use ovid_engine::FixedHasher;
 use ovid_images::image;
 use ovid_search::{Reached, Scratch, Shard, digest_of_files};
 use ovid_shell::parent;
+use ovid_suites::Catalog;
 
 pub use self::args::SystemArgs;
 use self::coverage::Reach;
@@ -133,7 +134,8 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     let system = session.subject;
     let (seeds, Shard { index, count }) = (args.search(system), args.shard);
     ensure!(seeds.own_count() > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
-    let summarise = |run: &Recording, crash_points| Summary::of(args, system, run, crash_points);
+    let catalog = Catalog::default();
+    let summarise = |run: &Recording, crash_points| Summary::of(args, system, &catalog, run, crash_points);
 
     let (checks, recurrence) = saved::check_all(args, session)?;
     let (mut summaries, mut runs, mut remarks) = (Vec::new(), None, Vec::new());
@@ -200,7 +202,7 @@ fn find_steady(
     if args.for_grader || !shown.is_complete || session.is_stopped() {
         return Ok(Steady::default());
     }
-    let seeds: Vec<_> = summaries.iter().map(|summary| &summary.evidence).collect();
+    let seeds: Vec<_> = summaries.iter().map(|summary| &summary.tests).collect();
     let mut steady = Steady::find(session, shown, &seeds, args.compare)?;
     if steady.explains(&shown.evidence) {
         shown.threads.forget_holds();
@@ -209,7 +211,9 @@ fn find_steady(
         steady.compare(session, &shown.evidence, &session.subject.folders().source)?;
         steady.excuse(&mut shown.validity, &mut shown.evidence);
         for summary in summaries {
+            summary.evidence.tests = summary.tests.unpack();
             steady.excuse(&mut summary.valid, &mut summary.evidence);
+            summary.evidence.tests = Vec::new();
         }
     }
     Ok(steady)

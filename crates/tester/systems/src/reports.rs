@@ -1,9 +1,13 @@
-//! The outcome of all seeds: on the terminal, as JSON and as `JUnit` XML. The JSON reports of shards can be
-//! merged.
+//! The outcome of all seeds: on the terminal, as [`json`] and as the [`cases`] of `JUnit` XML. The JSON
+//! reports of shards can be merged.
 
-use std::fs;
+mod cases;
+mod json;
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
 use std::mem::discriminant;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use ovid_agent::sorted::{SortedMap, SortedSet};
@@ -13,6 +17,7 @@ use ovid_cluster::properties::{self, Total};
 use ovid_images::image::Digests;
 use ovid_search::{Choices, Shard, leak_notes, table, verdict_word};
 use ovid_suites::totals::{self, Sample, Verdict};
+use ovid_suites::{Catalog, Detail, PackedTests};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -34,7 +39,7 @@ pub(crate) struct Outcome {
     /// What the system lets a search vary. Older reports speak of everything.
     #[serde(default = "all_choices")]
     choices: Choices,
-    #[serde(rename = "seeds")]
+    #[serde(rename = "seeds", skip_serializing, deserialize_with = "json::read_seeds")]
     summaries: Vec<Summary>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     saved: Vec<Check>,
@@ -85,15 +90,27 @@ pub(crate) struct Summary {
     /// Whether such a report or a false assertion fails the seed, whatever its tests say.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_violation: bool,
+    #[serde(skip)]
+    pub(crate) tests: PackedTests,
+    /// Without its tests.
     #[serde(flatten)]
     pub(crate) evidence: Evidence,
 }
 
 impl Summary {
-    pub(crate) fn of(args: &SystemArgs, system: &System, run: &Recording, crash_points_tried: usize) -> Self {
+    pub(crate) fn of(
+        args: &SystemArgs,
+        system: &System,
+        catalog: &Catalog,
+        run: &Recording,
+        crash_points_tried: usize,
+    ) -> Self {
         let mut evidence = run.evidence.clone();
         evidence.crash_points_tried = crash_points_tried;
         evidence.gap.take_if(|_| run.validity != Validity::Valid);
+        let detail =
+            Detail { messages: args.json.is_some() || args.junit.is_some(), order: args.json.is_some() };
+        let tests = catalog.pack(std::mem::take(&mut evidence.tests), detail);
         let has_passed = run.validity == Validity::Valid;
         Self {
             seed: run.case.seed,
@@ -107,6 +124,7 @@ impl Summary {
             leaks: run.leaks().map(str::to_owned).collect(),
             sanitizers: evidence.sanitizers.text(),
             has_violation: evidence.sanitizers.is_failure() || evidence.has_false_assertion,
+            tests,
             evidence,
         }
     }
@@ -191,15 +209,13 @@ impl Outcome {
 
     /// Reads the JSON reports of all shards of one test.
     pub(crate) fn merge(paths: &[PathBuf]) -> anyhow::Result<Self> {
+        let catalog = Catalog::default();
         let read = |path: &PathBuf| {
-            let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-            let text = String::from_utf8_lossy(&bytes);
-            serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}')).with_context(|| {
-                format!(
-                    "{} is not the report of a finished `ovid test --json` of this version",
-                    path.display()
-                )
-            })
+            let mut shard = json::read(path)?;
+            for summary in &mut shard.summaries {
+                summary.tests = catalog.pack(summary.tests.unpack(), Detail::ALL);
+            }
+            anyhow::Ok(shard)
         };
         let mut all = read(&paths[0])?;
         let mut missing: SortedSet<_> = (0..all.shard.count.min(SHARDS_MAX)).collect();
@@ -271,17 +287,12 @@ impl Outcome {
         } else if let Some(reach) = self.coverage.as_mut().filter(|_| self.shard.count == 1) {
             reach.forget_files();
         }
-        let mut json = json!(self);
-        (json["valid"], json["properties"]) = (json!(self.validity()), json!(self.totals()));
-        json["gaps"] = json!(self.gaps());
-        json["tests"] = json!(self.tests());
-        if let Some(text) = ovid_search::last_position() {
-            json["last_position"] = json!(text);
+        let tests = self.tests();
+        if let Some(path) = &args.json {
+            write_file(path, |file| json::write(self, &tests, file))?;
         }
-        for (path, text) in [(&args.json, format!("{json:#}\n")), (&args.junit, self.junit())] {
-            if let Some(path) = path {
-                fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
-            }
+        if let Some(path) = &args.junit {
+            write_file(path, |file| write!(file, "{}", self.junit(&tests)))?;
         }
         let lines = [
             self.verdict(),
@@ -290,7 +301,8 @@ impl Outcome {
             self.property_table(),
             self.failed_tries(),
             self.crashes(),
-            totals::table(&self.tests()),
+            totals::table(&tests),
+            self.tests_not_run(),
             self.steady.table(self.summaries.len()),
             self.last_line(),
         ]
@@ -303,11 +315,12 @@ impl Outcome {
             seed: it.seed,
             validity: it.valid,
             replay: it.replay.as_deref(),
-            tests: &it.evidence.tests,
+            tests: it.tests.shared(),
         });
         let mut tests = totals::totals(samples, &self.plan.tests);
+        let passing = self.steady.passing_on_linux();
         for test in tests.iter_mut().filter(|it| it.verdict == Verdict::Failed) {
-            if self.steady.passes_on_linux(test.name) {
+            if passing.contains(test.name.as_str()) {
                 test.verdict = Verdict::Unknown;
             }
         }
@@ -315,10 +328,23 @@ impl Outcome {
         tests
     }
 
+    fn tests_not_run(&self) -> Vec<String> {
+        let counts: Vec<_> =
+            self.summaries.iter().filter_map(|it| Some(it.evidence.not_run?.get())).collect();
+        let Some(&most) = counts.iter().max() else { return Vec::new() };
+        let bound = if counts.iter().all(|&count| count == most) { "" } else { "up to " };
+        vec![format!(
+            "In {} of {}, the suite ended early, and {bound}{} did not run.",
+            counts.len(),
+            plural(self.summaries.len(), "seed"),
+            plural(most, "test")
+        )]
+    }
+
     /// The table of tests ends with those that have passed, which must not be the last word on a failure.
     fn last_line(&self) -> Vec<String> {
         let validity = self.validity();
-        if validity == Validity::Valid || self.summaries.iter().all(|it| it.evidence.tests.is_empty()) {
+        if validity == Validity::Valid || self.summaries.iter().all(|it| it.tests.is_empty()) {
             return Vec::new();
         }
         let count = self.summaries.iter().filter(|it| it.valid == validity).count();
@@ -490,53 +516,18 @@ impl Outcome {
         let rows: Vec<_> = rows.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         table(&rows).iter().map(|row| format!("  {row}")).collect()
     }
-
-    fn junit(&self) -> String {
-        let mut cases: Vec<_> = self.summaries.iter().map(|summary| self.junit_of_seed(summary)).collect();
-        // A property that is false is the failure of its seed.
-        if self.validity() != Validity::Invalid {
-            cases.extend(self.totals().into_iter().filter_map(|total| {
-                let message = self.gap_of(&total)?;
-                Some(junit::Case { name: total.name, status: Status::Error, message, details: String::new() })
-            }));
-        }
-        let mut suites = vec![junit::Suite { name: self.file.clone(), cases }];
-        let tests: Vec<_> = self.tests().iter().map(junit_of_test).collect();
-        let saved = self.saved.iter().map(Check::junit).collect();
-        for (kind, cases) in [("tests", tests), ("saved failures", saved)] {
-            if !cases.is_empty() {
-                suites.push(junit::Suite { name: format!("{kind} of {}", self.file), cases });
-            }
-        }
-        junit::Report { class: &self.file, suites }.to_string()
-    }
-
-    fn junit_of_seed(&self, Summary { seed, valid, evidence, replay, .. }: &Summary) -> junit::Case {
-        let (message, details) = if let Some(gap) = &evidence.gap {
-            (gap.to_string(), String::new())
-        } else if let Some(shown) = self.shown.as_ref().filter(|shown| shown.seed == *seed) {
-            let finding = shown.findings.first().map_or("the run is inconclusive", String::as_str);
-            (finding.to_owned(), shown.text.clone())
-        } else {
-            ("replay the seed for its report".to_owned(), replay.clone().unwrap_or_default())
-        };
-        junit::Case { name: format!("seed {seed}"), status: (*valid).into(), message, details }
-    }
 }
 
 fn all_choices() -> Choices {
     Choices::ALL
 }
 
-fn junit_of_test(test: &totals::Total<'_>) -> junit::Case {
-    let status = match test.verdict {
-        Verdict::Passed => Status::Passed,
-        Verdict::Failed => Status::Failure,
-        Verdict::Unknown => Status::Error,
-        Verdict::Skipped => Status::Skipped,
-    };
-    let details = format!("{}\n{}", test.message, test.replay.unwrap_or_default()).trim().to_owned();
-    junit::Case { name: test.name.to_owned(), status, message: test.rate(), details }
+fn write_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> anyhow::Result<()> {
+    let written = File::create(path).map(BufWriter::new).and_then(|mut file| {
+        write(&mut file)?;
+        file.flush()
+    });
+    written.with_context(|| format!("cannot write {}", path.display()))
 }
 
 const SHARDS_MAX: u32 = 100_000;

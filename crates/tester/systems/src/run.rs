@@ -2,7 +2,8 @@
 //!
 //! A run gets its cluster by [`reuse`], and goes through its [`stages`]. The tasks of a [`Tester`] [`boot`]
 //! the system, choose the moments for the [`injection`] of faults, and run the test's [`commands`] and its
-//! [`suite`]. Only a system with clients also has a [`workload`]. The [`verdict`] is the same for all.
+//! [`suite`], within their [`timeouts`]. Only a system with clients also has a [`workload`]. The [`verdict`]
+//! is the same for all.
 
 mod boot;
 mod commands;
@@ -10,17 +11,19 @@ mod injection;
 mod reuse;
 mod stages;
 mod suite;
+mod timeouts;
 mod verdict;
 mod workload;
 
 use std::cell::{RefCell, RefMut};
 use std::ops::Deref;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_cluster::Context;
-use ovid_search::{Choices, Report, Subject, Trial};
+use ovid_search::{Choices, Report, Subject, Trial, Visit};
 
 pub(crate) use self::commands::COMMANDS;
 pub(crate) use self::verdict::review;
@@ -37,6 +40,8 @@ struct Tester<'a> {
     context: Context<'a>,
     system: &'a System,
     seed: u64,
+    time_limit: Duration,
+    visit: Option<Arc<Visit>>,
     watchers: Rc<RefCell<Watchers>>,
     log: Rc<RefCell<TestLog>>,
 }
@@ -66,10 +71,11 @@ impl Subject for &System {
 }
 
 impl<'a> Tester<'a> {
-    fn new(context: Context<'a>, system: &'a System, seed: u64) -> Self {
+    fn new(context: Context<'a>, system: &'a System, trial: &Trial<'_>) -> Self {
         let watchers = Rc::<RefCell<Watchers>>::default();
         context.cluster().watch(watchers.clone());
-        Self { context, system, seed, watchers, log: Rc::default() }
+        let (seed, time_limit) = (trial.case.seed, Duration::from_secs(trial.case.time_limit_s));
+        Self { context, system, seed, time_limit, visit: trial.visit.cloned(), watchers, log: Rc::default() }
     }
 
     /// A task must not hold the result while it waits, or while it changes the cluster.

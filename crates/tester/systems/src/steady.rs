@@ -9,7 +9,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::{plural, print_note};
 use ovid_checkers::history::Validity;
 use ovid_search::Case;
-use ovid_suites::{Outcome, TestResult};
+use ovid_suites::{Outcome, PackedTests, TestResult};
 use serde::{Deserialize, Serialize};
 
 use crate::evidence::Evidence;
@@ -36,12 +36,12 @@ struct Failure {
 }
 
 impl Steady {
-    /// `shown` is the first run that has failed, and `seeds` has the evidence of all. Only `--compare` wants
+    /// `shown` is the first run that has failed, and `seeds` has the results of all. Only `--compare` wants
     /// an answer from fewer than [`SEEDS_MIN`] seeds, since it does not rest on their number.
     pub(crate) fn find(
         session: &Session<'_>,
         shown: &Recording,
-        seeds: &[&Evidence],
+        seeds: &[&PackedTests],
         compares: bool,
     ) -> anyhow::Result<Self> {
         if !session.subject.is_plain_suite() || seeds.len() < SEEDS_MIN && !compares {
@@ -50,7 +50,13 @@ impl Steady {
         let names =
             |evidence: &Evidence| evidence.failed_tests().map(|it| it.name.clone()).collect::<SortedSet<_>>();
         let mut always = names(&shown.evidence);
-        for failed in seeds.iter().copied().map(names) {
+        for seed in seeds {
+            if always.is_empty() {
+                break;
+            }
+            let tests = seed.shared();
+            let failed = tests.iter().filter(|it| it.outcome == Outcome::Failed);
+            let failed: SortedSet<_> = failed.map(|it| &it.name).collect();
             always.retain(|name| failed.contains(name));
         }
         if !always.is_empty() && shown.threads.holds().next().is_some() {
@@ -99,14 +105,15 @@ impl Steady {
         evidence.failed_tests().next().is_some_and(|test| self.0.iter().any(|it| it.name == test.name))
     }
 
-    pub(crate) fn passes_on_linux(&self, name: &str) -> bool {
-        self.0.iter().any(|it| it.name == name && it.linux == Some(Outcome::Passed))
+    pub(crate) fn passing_on_linux(&self) -> SortedSet<&str> {
+        self.0.iter().filter(|it| it.linux == Some(Outcome::Passed)).map(|it| it.name.as_str()).collect()
     }
 
     /// Makes a seed inconclusive if all that has failed in it passes on Linux.
     pub(crate) fn excuse(&self, validity: &mut Validity, evidence: &mut Evidence) {
+        let passing = self.passing_on_linux();
         let is_excused = self.explains(evidence)
-            && evidence.failed_tests().all(|test| self.passes_on_linux(&test.name))
+            && evidence.failed_tests().all(|test| passing.contains(test.name.as_str()))
             && !evidence.sanitizers.is_failure()
             && !evidence.has_false_assertion;
         if is_excused && *validity == Validity::Invalid {
@@ -117,7 +124,8 @@ impl Steady {
 
     /// Keeps the tests that are not flaky in another shard either.
     pub(crate) fn merge(&mut self, other: &Self) {
-        self.0.retain(|own| other.0.iter().any(|it| it.name == own.name));
+        let names: SortedSet<_> = other.0.iter().map(|it| &it.name).collect();
+        self.0.retain(|own| names.contains(&own.name));
     }
 
     pub(crate) fn table(&self, seeds: usize) -> Vec<String> {

@@ -50,7 +50,7 @@ impl Layout {
     /// The id of the server with this name, or a message for the user.
     pub fn find(&self, name: &str) -> Result<u32, String> {
         if self.names.is_empty() {
-            return Err("the system file has no [servers]".to_owned());
+            return Err("the test has no servers".to_owned());
         }
         let is_named = |id: &u32| self.aliases(*id).iter().any(|it| it.eq_ignore_ascii_case(name));
         let found = self.names.keys().copied().find(is_named);

@@ -40,6 +40,14 @@ impl Limit {
             Self::Disk => "files",
         }
     }
+
+    /// What its default follows, for a user who has no file in which to raise it.
+    pub(crate) fn remedy_without_file(self) -> &'static str {
+        match self {
+            Self::Output | Self::Disk => "It follows the free space of the disk that --store is on.",
+            Self::Memory => "It follows the memory of the machine.",
+        }
+    }
 }
 
 impl Limits {

@@ -69,7 +69,7 @@ impl Cluster<'_> {
             }
             Event::Notice(notice) => {
                 let mut text = format!("{} {notice}.", node.name);
-                if notice.is_machine_socket() {
+                if notice.is_machine_socket() && self.blueprint.has_file {
                     text = format!(
                         "{text} To allow it, list its path in `{MACHINE_SOCKETS}` in the system file."
                     );
@@ -278,7 +278,8 @@ impl Cluster<'_> {
         {
             let hint =
                 if process.commands.len() > 1 { "\nEach entry of the list is a whole command." } else { "" };
-            bail!("the command in line {line} cannot run on {}:{output}{hint}", node.name);
+            let place = if self.blueprint.has_file { format!(" in line {line}") } else { String::new() };
+            bail!("the command{place} cannot run on {}:{output}{hint}", node.name);
         }
         if !process.is_service || is_excused || hosts::is_server(host) && self.blueprint.server(host).restarts
         {

@@ -14,20 +14,24 @@ impl Cluster<'_> {
             return;
         }
         self.is_abandoned = true;
-        let node = &self.nodes[&host];
+        let (node, has_file) = (&self.nodes[&host], self.blueprint.has_file);
+        let describe = |command| describe(command, has_file);
         let running = match &node.process {
             Some(process) => format!(" while running {}", listed(process.commands.iter().map(describe))),
             None => String::new(),
         };
         let program =
             program.map(|name| format!(", in the program `{}`", printable(name, ""))).unwrap_or_default();
+        let remedy = if has_file {
+            format!("To allow more, raise `{}` in the system file.", limit.key())
+        } else {
+            limit.remedy_without_file().to_owned()
+        };
         let text = format!(
-            "{} reached its limit of {} MiB of {}{running}{program}. To allow more, raise `{}` in the \
-             system file.",
+            "{} reached its limit of {} MiB of {}{running}{program}. {remedy}",
             node.name,
             self.blueprint.limits.mib(limit),
-            limit.resource(),
-            limit.key()
+            limit.resource()
         );
         self.tell(News::Abandoned(Some(text)));
     }
@@ -44,11 +48,12 @@ impl Cluster<'_> {
     }
 }
 
-fn describe(command: &Command) -> String {
+fn describe(command: &Command, has_line: bool) -> String {
     let text = command.text.trim();
     let start: String = text.chars().take_while(|&it| it != '\n').take(COMMAND_CHARS_SHOWN).collect();
     let cut = if start.len() < text.len() { "…" } else { "" };
-    format!("`{start}{cut}` (line {})", command.line)
+    let line = if has_line { format!(" (line {})", command.line) } else { String::new() };
+    format!("`{start}{cut}`{line}")
 }
 
 const COMMAND_CHARS_SHOWN: usize = 60;

@@ -16,11 +16,10 @@ use ovid_agent::sorted::SortedSet;
 use ovid_cluster::hosts::{self, CHECKER, CONTROL};
 use ovid_cluster::properties::{self, Kind};
 use ovid_cluster::{Cluster, FOREVER, Finished, News, POLL_INTERVAL, Sign};
-use ovid_engine::NamedHost;
 use ovid_maelstrom::run::Run;
 use ovid_search::Selection;
 use ovid_shell::{Command, Ending, describe_exit};
-use ovid_suites::{Failure, Phase};
+use ovid_suites::{Expiry, Failure, Part, Phase};
 use serde_json::json;
 
 use super::Tester;
@@ -60,6 +59,8 @@ pub(super) struct Launched {
     has_lost_service: bool,
     /// Where it shows, if it is a failure.
     pub(super) sign: Sign,
+    /// Set if its watchdog has ended it.
+    pub(super) expiry: Option<Expiry>,
 }
 
 /// A failure, and where it shows.
@@ -165,7 +166,7 @@ impl<'a> Tester<'a> {
             *number += 1;
             let turn = if role == Role::Run { Turn::Request(*number) } else { Turn::Check };
             self.install_import_watch(CHECKER)?;
-            let Launched { ending, sign, .. } = self.launch(CHECKER, command, turn).await?;
+            let Launched { ending, sign, .. } = self.launch(CHECKER, command, None, turn).await?;
             let Some(mut failure) = failure_of(command, &ending, None) else {
                 self.log().failed_tries.extend((tries.count > 0).then_some(tries));
                 let seen = &mut self.cluster().seen;
@@ -280,8 +281,8 @@ impl<'a> Tester<'a> {
             self.run_suite(host, phase, Turn::Request(number)).await?
         } else {
             self.install_import_watch(host)?;
-            let Launched { ending, is_killed, has_lost_service, sign } =
-                self.launch(host, command, Turn::Request(number)).await?;
+            let Launched { ending, is_killed, has_lost_service, sign, .. } =
+                self.launch(host, command, None, Turn::Request(number)).await?;
             // No later start makes up for a `once` command.
             if is_killed && !(role == Role::Once && has_lost_service) {
                 return Ok(None);
@@ -300,11 +301,12 @@ impl<'a> Tester<'a> {
         Ok(failure)
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to its end. It may be that of a `part` of the suite.
     pub(super) async fn launch(
         &self,
         host: u32,
         command: &'a Command,
+        part: Option<&Part>,
         turn: Turn,
     ) -> anyhow::Result<Launched> {
         let (began, timeout) = (self.now(), self.system.test.timeout);
@@ -315,13 +317,17 @@ impl<'a> Tester<'a> {
         };
         self.cluster().start_command(host, command, variable)?;
         self.cluster().record("sent", &json!({"server": host, "text": command.text}));
-        let is_case = self.system.test.suite.as_ref().is_some_and(|suite| suite.is_case(command));
-        let is_calm_case = self.system.faults().is_empty() && is_case;
+        let is_calm_case = self.system.faults().is_empty() && part.is_some_and(Part::is_case);
         let has_faults = turn != Turn::Preparation && !is_calm_case;
         self.wait(FOREVER, |cluster| !cluster.is_running(host) || cluster.is_healed() || !has_faults).await;
-        self.wait(self.now() + timeout, |cluster| !cluster.is_running(host)).await;
+        let expiry = self.await_end(host, part, began).await?;
+        let overdue = expiry.map(|expiry| self.describe_expiry(expiry));
         if self.cluster().is_running(host) {
-            self.note_hang(host, command)?;
+            let fails_run = match part {
+                Some(_) => self.log().running_part.is_some(),
+                None => turn != Turn::Check || timeout >= self.system.progress_timeout,
+            };
+            self.note_hang(host, command, fails_run)?;
         }
 
         let mut cluster = self.cluster();
@@ -341,6 +347,7 @@ impl<'a> Tester<'a> {
             Some(None) => format!("no end within {} s after the faults (`timeout`)", timeout.as_secs()),
             Some(Some(status)) => describe_exit(status),
         };
+        let how = overdue.unwrap_or(how);
         cluster.record("heard", &json!({"server": host, "text": how}));
         cluster.tell(News::Observed(format!("{}: {how}", hosts::name(host))));
         if let Turn::Request(number) = turn {
@@ -361,7 +368,7 @@ impl<'a> Tester<'a> {
         };
         let code = exit.flatten().and_then(|status| status.code());
         let ending = Ending { code, how, output, last_line: last_line.unwrap_or_default().to_owned() };
-        Ok(Launched { ending, is_killed, has_lost_service: service_exit.is_some(), sign })
+        Ok(Launched { ending, is_killed, has_lost_service: service_exit.is_some(), sign, expiry })
     }
 }
 
@@ -389,21 +396,6 @@ impl Tester<'_> {
         self.cluster().on_disk(CHECKER, (), move |machine, files| {
             files.write(&machine.temporary_folder().join(HISTORY).join(&name), &bytes, 0o644)
         })
-    }
-
-    /// Keeps the stacks of the latest command that has not ended in time. Call this before it is killed.
-    fn note_hang(&self, host: u32, command: &Command) -> anyhow::Result<()> {
-        // Inside a service, they are among those of the service.
-        let number = command.service.filter(|&id| self.cluster().is_running(id)).unwrap_or(host);
-        let named = NamedHost { number, name: self.system.name(number), is_server: hosts::is_server(number) };
-        let engine = self.cluster().engine.clone();
-        engine.leave()?;
-        let lines =
-            engine.call(number, move |engine| engine.describe_stacks(named.clone(), ovid_suites::FOLDER));
-        self.log().hang = (!lines.is_empty()).then(|| {
-            format!("When the command's time was up, its threads were here:\n  {}", lines.join("\n  "))
-        });
-        Ok(())
     }
 
     fn note_result(&self, host: u32, command: &Command, has_passed: bool) {

@@ -129,7 +129,7 @@ impl<'a> Stages<'a> {
         let cluster = reuse::cluster(system, trial, &skews).context("cannot prepare the servers' hosts")?;
         let is_restored = cluster.engine.is_repeating();
         let executor = Executor::new(cluster);
-        let tester = Tester::new(executor.context.clone(), system, case.seed);
+        let tester = Tester::new(executor.context.clone(), system, trial);
         tester.skew_clocks(&skews);
         tester.spawn(tester.clone().boot());
         let (crash_point, is_one_of_many) = (case.kept_crash_point(), trial.has_successors);

@@ -5,12 +5,12 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use ovid_agent::time::Time;
-use ovid_cluster::{Cluster, News, Sign};
+use ovid_cluster::{Cluster, FOREVER, News, Sign};
 use ovid_engine::{BOOT_NS, Engine, Files, Incident, IncidentKind, Notice};
 use ovid_shell::{Ending, quotation};
 use ovid_suites::{
-    Difference, DifferenceKind, FOLDER, Mark, Output, Outputs, Phase, Reading, Suite, is_report,
-    is_runner_report,
+    Difference, DifferenceKind, Expiry, FOLDER, Mark, Output, Outputs, Phase, Reading, Suite, is_report,
+    is_runner_report, read_report,
 };
 use serde_json::json;
 
@@ -18,9 +18,9 @@ use super::Tester;
 use super::commands::{Launched, Refutation, Turn};
 
 /// What the latest process on a host has left.
-struct HostOutputs<'a, 'b> {
-    cluster: &'b Cluster<'a>,
-    host: u32,
+pub(super) struct HostOutputs<'a, 'b> {
+    pub(super) cluster: &'b Cluster<'a>,
+    pub(super) host: u32,
 }
 
 impl Tester<'_> {
@@ -34,21 +34,30 @@ impl Tester<'_> {
         let suite = self.system.test.suite.as_ref().expect("the test has a suite");
         let counts = phase != Some(Phase::During);
         let withheld = self.cluster().withheld();
-        let (mut outside_tests, mut first_sign) = (None, None);
+        let (mut outside_tests, mut first_sign, mut endless) = (None, None, None);
         for (place, part) in suite.parts().iter().enumerate() {
             self.install_part(host, suite, place)?;
             let began = self.now();
             self.log().running_part = counts.then_some((host, place, began));
-            let Launched { ending, sign, .. } = self.launch(host, part.command(), turn).await?;
-            let (mut reading, doubt) =
-                part.read(suite, &HostOutputs { cluster: &self.cluster(), host }, &ending)?;
+            let Launched { ending, sign, expiry, .. } =
+                self.launch(host, part.command(), Some(part), turn).await?;
+            let is_endless = expiry == Some(Expiry::Total);
+            let (mut reading, doubt) = {
+                let outputs = HostOutputs { cluster: &self.cluster(), host };
+                if is_endless {
+                    (part.read_so_far(suite, &outputs)?.interrupted(), None)
+                } else {
+                    part.read(suite, &outputs, &ending)?
+                }
+            };
             self.log().running_part = None;
             let goroutines = self.cluster().engine.call((), Engine::take_blocked_goroutines);
             self.log().suite.notes.extend(goroutines);
             if counts {
                 self.date_failures(host, began, &mut reading);
                 first_sign = first_sign.or(self.sign_of_tests(host, began, &reading, &sign));
-                let failure = part.failure_outside_tests(&reading, &ending, suite);
+                let failure = part.failure_outside_tests(&reading, &ending, suite).filter(|_| !is_endless);
+                endless = endless.or(is_endless.then(|| format!("The suite gave {}.", ending.how)));
                 outside_tests = outside_tests.or(failure.map(|failure| (failure, Some(sign))));
                 self.log().suite.add(suite, reading, doubt);
             } else {
@@ -57,6 +66,11 @@ impl Tester<'_> {
         }
         if !counts {
             self.withhold_only(&withheld);
+        }
+        let has_failed = outside_tests.is_some() || self.log().suite.failure().is_some();
+        if let Some(why) = endless.filter(|_| !has_failed) {
+            self.cluster().tell(News::Abandoned(Some(why)));
+            self.sleep_until(FOREVER).await;
         }
         let progress = &mut self.log().suite;
         let outcomes: Vec<_> = progress.tests().iter().map(|it| (&it.name, it.outcome)).collect();
@@ -110,11 +124,7 @@ impl Tester<'_> {
         };
         let differences: Vec<_> = incidents.into_iter().filter_map(difference).collect();
         let (part, cluster) = (began..=self.now(), self.cluster());
-        let time_of = |mark| match mark {
-            Mark::Line(line) => cluster.time_of_line(host, line),
-            Mark::Clock(ns) => time_of_clock(ns),
-        };
-        reading.date(&part, time_of, &differences);
+        reading.date(&part, |mark| time_of_mark(&cluster, host, mark), &differences);
     }
 
     /// Where the first failed test of a part that has just ended shows. `end` is the sign of the part.
@@ -189,7 +199,7 @@ impl Outputs for HostOutputs<'_, '_> {
         let results = results.to_owned();
         let texts: Vec<String> = self.cluster.on_disk(self.host, (), move |machine, files| {
             let paths = written_reports(files, &machine.folder(), &results)?;
-            paths.iter().map(|path| read_text(files.open(path)?)).collect()
+            paths.iter().map(|path| read_report(files.open(path)?)).collect()
         })?;
         Ok(texts.iter().map(|text| self.cluster.masked(text)).collect())
     }
@@ -197,8 +207,16 @@ impl Outputs for HostOutputs<'_, '_> {
     fn runner_reports(&self) -> io::Result<Vec<String>> {
         self.cluster.on_disk(self.host, (), move |machine, files| {
             let paths = runner_reports(files, &[machine.folder(), machine.temporary_folder().join(FOLDER)])?;
-            paths.iter().map(|path| read_text(files.open(path)?)).collect()
+            paths.iter().map(|path| read_report(files.open(path)?)).collect()
         })
+    }
+}
+
+/// The time of a mark of the latest command on a host.
+pub(super) fn time_of_mark(cluster: &Cluster<'_>, host: u32, mark: Mark) -> Option<Time> {
+    match mark {
+        Mark::Line(line) => cluster.time_of_line(host, line),
+        Mark::Clock(ns) => time_of_clock(ns),
     }
 }
 
@@ -228,12 +246,8 @@ fn written_reports(files: &Files, folder: &Path, results: &Path) -> io::Result<V
     Ok(paths)
 }
 
-fn read_text(file: fs::File) -> io::Result<String> {
+fn read_text(mut file: fs::File) -> io::Result<String> {
     let mut bytes = Vec::new();
-    if file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > TEXT_BYTES_MAX {
-        return Err(io::Error::other("the results of the suite are larger than 1 GiB"));
-    }
+    file.read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
-
-const TEXT_BYTES_MAX: u64 = 1 << 30;

@@ -44,8 +44,12 @@ pub(super) fn is_near_replay(failure: &Failure, number: u64) -> bool {
 
 pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Case {
     let (saved, base) = (&failure.case, session.case(failure.case.seed));
+    // In a plain suite, the time limit only postpones a timeout, which the user may since have raised.
+    let least_s = if session.subject.is_plain_suite() { base.time_limit_s } else { 0 };
+    let saved_s = saved.time_limit_s.max(least_s);
     if number == 0 {
-        return Case { holds: saved.holds.into_iter().chain(base.holds).min(), ..saved.clone() };
+        let holds = saved.holds.into_iter().chain(base.holds).min();
+        return Case { holds, time_limit_s: saved_s, ..saved.clone() };
     }
     let (style, turn) = (Style::of(number), (number - 1) / 4);
     let rng = &mut Rng::new(ovid_engine::hash(&(saved.seed, number)));
@@ -100,7 +104,7 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
     let whole_s = base.time_limit_s.max(saved.time_limit_s);
     Case {
         seed,
-        time_limit_s: if is_faithful { whole_s.min(saved.time_limit_s + turn) } else { whole_s },
+        time_limit_s: if is_faithful { whole_s.min(saved_s + turn) } else { whole_s },
         selection: Selection {
             requests: saved.selection.requests.clone().filter(|_| is_faithful),
             faults: None,

@@ -1,0 +1,106 @@
+//! Ends the wait for a command that hangs, and keeps its stacks. A suite has a [`Watchdog`] for that, and any
+//! other command a fixed timeout.
+
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_cluster::hosts;
+use ovid_engine::NamedHost;
+use ovid_shell::Command;
+use ovid_suites::{Expiry, Part, Timeouts, Watchdog};
+
+use super::Tester;
+use super::suite::{HostOutputs, time_of_mark};
+
+impl Tester<'_> {
+    /// Waits for the end of a command whose time counts from now. Returns the timeout of its watchdog, if it
+    /// has one and that has expired.
+    pub(super) async fn await_end(
+        &self,
+        host: u32,
+        part: Option<&Part>,
+        began: Time,
+    ) -> anyhow::Result<Option<Expiry>> {
+        // A grade has fixed limits, and a case is a single test.
+        let watched = self.system.test.suite.as_ref().zip(part);
+        let Some((suite, part)) = watched.filter(|(suite, part)| !suite.is_graded && !part.is_case()) else {
+            self.wait(self.now() + self.system.test.timeout, |cluster| !cluster.is_running(host)).await;
+            return Ok(None);
+        };
+        let mut watchdog = Watchdog::new(self.timeouts(), began, self.now());
+        loop {
+            self.wait(watchdog.due(), |cluster| !cluster.is_running(host)).await;
+            let cluster = self.cluster();
+            if !cluster.is_running(host) {
+                return Ok(None);
+            }
+            // The journal would keep a copy of the results for each check.
+            cluster.engine.leave()?;
+            let reading = part.read_so_far(suite, &HostOutputs { cluster: &cluster, host })?;
+            let time_of = |mark| time_of_mark(&cluster, host, mark);
+            if let Some(expiry) =
+                watchdog.check(cluster.engine.now(), &reading, &cluster.tails(host), time_of)
+            {
+                return Ok(Some(expiry));
+            }
+        }
+    }
+
+    /// How a part has ended. It is the same in all runs, since a shrunk one must have the same symptom.
+    pub(super) fn describe_expiry(&self, expiry: Expiry) -> String {
+        let Timeouts { test, silence, total } = self.timeouts();
+        let setting = if self.system.has_file { "`timeout`" } else { "--time-limit" };
+        match expiry {
+            Expiry::Test => format!("no end within {} s of its last progress ({setting})", test.as_secs()),
+            Expiry::Silence => {
+                format!("no end within {} s of its last progress (more with {setting})", silence.as_secs())
+            }
+            Expiry::Total => format!(
+                "no end within {} s, although it kept reporting tests or printing. If it is meant to take \
+                 that long, raise {setting}",
+                total.as_secs()
+            ),
+        }
+    }
+
+    /// Keeps the stacks of the latest command that has not ended in time. Call this before it is killed. If
+    /// the hang `fails_run`, this is also the moment for `--stop-at end`.
+    pub(super) fn note_hang(&self, host: u32, command: &Command, fails_run: bool) -> anyhow::Result<()> {
+        // Inside a service, they are among those of the service.
+        let number = command.service.filter(|&id| self.cluster().is_running(id)).unwrap_or(host);
+        let named = NamedHost { number, name: self.system.name(number), is_server: hosts::is_server(number) };
+        let engine = self.cluster().engine.clone();
+        engine.leave()?;
+        let lines =
+            engine.call(number, move |engine| engine.describe_stacks(named.clone(), ovid_suites::FOLDER));
+        self.log().hang = (!lines.is_empty()).then(|| {
+            format!("When the command's time was up, its threads were here:\n  {}", lines.join("\n  "))
+        });
+        match self.visit.clone().filter(|_| fails_run) {
+            Some(visit) => engine.try_call((), move |engine| visit.look_if_at_end(engine)),
+            None => Ok(()),
+        }
+    }
+
+    fn timeouts(&self) -> Timeouts {
+        let system = self.system;
+        // Without a file, only the flag can allow a slow test.
+        let test =
+            if system.has_file { system.test.timeout } else { system.test.timeout.max(self.time_limit) };
+        let silence = if self.log().running_part.is_none() {
+            // Its tests may fail, so nothing is lost by ending it.
+            test
+        } else if system.servers.is_empty() {
+            SILENCE_MIN.max(SILENT_TESTS * test)
+        } else {
+            // Servers make waiting expensive.
+            SILENT_TESTS * test
+        };
+        Timeouts { test, silence, total: TOTAL_MIN.max(3 * silence) }
+    }
+}
+
+/// A silent runner gets the time of so many tests.
+const SILENT_TESTS: u32 = 8;
+const SILENCE_MIN: Duration = Duration::from_secs(2 * 3600);
+const TOTAL_MIN: Duration = Duration::from_secs(6 * 3600);

@@ -116,6 +116,9 @@ impl Tail {
 /// stretch keeps only its ends.
 pub fn read_report(file: impl io::Read) -> io::Result<String> {
     let (mut reader, mut text, mut line) = (BufReader::new(file), Vec::new(), Vec::new());
+    if !reader.fill_buf()?.trim_ascii_start().starts_with(b"<") {
+        reader.read_to_end(&mut text)?;
+    }
     // Where the lines begin that are wholly inside an element with output.
     let mut inside: Option<usize> = None;
     while reader.read_until(b'\n', &mut line)? > 0 {

@@ -137,6 +137,11 @@ impl Part {
         matches!(self.source, Source::Case(_))
     }
 
+    /// A grade has fixed limits, and a case is a single test.
+    pub fn has_watchdog(&self, suite: &Suite) -> bool {
+        !suite.is_graded && !self.is_case()
+    }
+
     pub fn installation(&self, suite: &Suite) -> Installation {
         let chosen = if self.is_case() { &[] } else { &suite.chosen[..] };
         let has_reporters = self.formats.contains(&Format::Events) || suite.lab_files.is_some();

@@ -22,6 +22,10 @@ enum Event {
     /// A runner is about to load its tests. `Begin` or `Junit` must follow.
     Launch,
     Begin,
+    /// The run is going to have so many tests.
+    Plan {
+        count: usize,
+    },
     Start {
         name: String,
         /// A reading of the monotonic clock.
@@ -52,6 +56,36 @@ enum Event {
     Junit {
         xml: String,
     },
+}
+
+/// Counts the announced tests that have not begun.
+#[derive(Default)]
+struct Plan {
+    /// Those of the runs before the latest.
+    earlier: usize,
+    announced: usize,
+    begun: usize,
+}
+
+impl Plan {
+    /// `reading` does not have the event yet.
+    fn follow(&mut self, event: &Event, reading: &Reading) {
+        match event {
+            Event::Plan { count } => *self = Self { earlier: self.not_run(), announced: *count, begun: 0 },
+            Event::Start { .. } => self.begun += 1,
+            // Its result will look like that of a test without a start.
+            Event::Rename { .. } => self.begun = self.begun.saturating_sub(1),
+            Event::Result { name, .. } => {
+                let has_result = reading.tests.last().is_some_and(|last| last.name == *name);
+                self.begun += usize::from(!has_result && !reading.unfinished.contains(name));
+            }
+            _ => {}
+        }
+    }
+
+    fn not_run(&self) -> usize {
+        self.earlier.saturating_add(self.announced.saturating_sub(self.begun))
+    }
 }
 
 /// Makes the interpreters of `runner` that a command starts load their reporter.
@@ -95,8 +129,12 @@ pub(crate) fn watch_node_files(command: &mut Command) {
 pub(crate) fn read(events: &str) -> Reading {
     let mut reading = Reading::default();
     let (mut launches, mut open_runs) = (0_usize, 0);
+    let mut plan = Plan::default();
     for line in events.lines() {
-        match serde_json::from_str(line) {
+        let event = serde_json::from_str(line);
+        event.iter().for_each(|event| plan.follow(event, &reading));
+        match event {
+            Ok(Event::Plan { .. }) => {}
             Ok(Event::Launch) => launches += 1,
             Ok(Event::Begin) => {
                 launches = launches.saturating_sub(1);
@@ -133,6 +171,7 @@ pub(crate) fn read(events: &str) -> Reading {
     if open_runs != 0 && reading.unfinished.is_empty() {
         reading.error = Some("The runner did not report its end.".to_owned());
     }
+    reading.not_run = plan.not_run();
     reading.has_silent_runner = launches > 0;
     reading.is_cut_short |= launches > 0 || open_runs != 0 || !reading.unfinished.is_empty();
     reading

@@ -47,6 +47,14 @@ pub struct Watchdog {
     lines: SortedSet<String>,
 }
 
+impl Timeouts {
+    /// Servers make waiting expensive, so a suite that `has_servers` gets no minimum for its silence.
+    pub fn new(test: Duration, has_servers: bool) -> Self {
+        let silence = (SILENT_TESTS * test).max(if has_servers { Duration::ZERO } else { SILENCE_MIN });
+        Self { test, silence, total: TOTAL_MIN.max(3 * silence) }
+    }
+}
+
 impl Watchdog {
     /// The part has begun at `began`, and its timeouts count from `origin`.
     pub fn new(timeouts: Timeouts, began: Time, origin: Time) -> Self {
@@ -141,6 +149,10 @@ fn whole_lines(tail: &str) -> impl Iterator<Item = &str> {
     tail.lines().skip(usize::from(tail.lines().nth(LONG_TAIL_LINES).is_some()))
 }
 
+/// A silent runner gets the time of so many tests.
+const SILENT_TESTS: u32 = 8;
+const SILENCE_MIN: Duration = Duration::from_secs(2 * 3600);
+const TOTAL_MIN: Duration = Duration::from_secs(6 * 3600);
 const PUNCTUAL_CHECKS: usize = 64;
 const LONG_TAIL_LINES: usize = 2;
 

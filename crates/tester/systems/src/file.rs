@@ -202,7 +202,6 @@ impl System {
         let default_progress_s = 60 + compose.as_ref().map_or(0, |it| it.health_delay().as_secs());
         let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
         let setup = top.get("setup").map(|item| scope.script(item)).transpose()?;
-        let time_limit_s = number("time-limit", 1..=SECONDS_MAX, 20)?;
         let workload = workload::options(&top, clients, !test.commands.is_empty() || compose.is_some())?;
         let flag = |key, default| top.get(key).map_or(Ok(default), Item::boolean);
         let probes_ports = flag("probe-ports", test.commands.is_empty() && workload.is_none())?;
@@ -235,7 +234,7 @@ impl System {
             test_faults,
             workload,
             request_timeout: seconds(&top, "request-timeout", TIMEOUTS)?,
-            time_limit_s,
+            time_limit_s: number("time-limit", 1..=SECONDS_MAX, 20)?,
             fault_interval,
             longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
             longest_start: seconds(&top, "longest-start", 0.0..=60.0)?.unwrap_or(Duration::from_secs(3)),

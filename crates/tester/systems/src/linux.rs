@@ -16,9 +16,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use ovid_agent::text::{print_note, print_result};
+use ovid_agent::time::Time;
 use ovid_search::{is_time_up, real_now};
 use ovid_shell::{Ending, describe_exit, quotation, quoted};
-use ovid_suites::{FOLDER, Output, Outputs, Part, Progress, Suite, TestResult};
+use ovid_suites::{Expiry, FOLDER, Output, Outputs, Part, Progress, Suite, TestResult, Timeouts, Watchdog};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Serialize;
 use serde_json::json;
@@ -75,11 +76,24 @@ fn run(test: &Test, workspace: &Workspace, is_stopped: &dyn Fn() -> bool) -> any
     let (mut progress, mut results) = (Progress::default(), Results::default());
     for part in suite.parts() {
         let mut child = workspace.start(suite, part).context("cannot start the suite on Linux")?;
-        let status = wait(&mut child, test.timeout, &|| is_stopped() || is_time_up())?;
+        let mut watchdog = Watchdog::new(Timeouts::new(test.timeout, false), Time::ZERO, Time::ZERO);
+        let mut expiry = None;
+        let status = wait(&mut child, |now| {
+            if now >= watchdog.due() && part.has_watchdog(suite) {
+                let reading = part.read_so_far(suite, workspace)?;
+                expiry = watchdog.check(now, &reading, &workspace.tails()?, |_| None);
+            } else if now >= watchdog.due() {
+                expiry = Some(Expiry::Test);
+            }
+            Ok(expiry.is_none() && !is_stopped() && !is_time_up())
+        })?;
+        if expiry == Some(Expiry::Total) {
+            progress.add(suite, part.read_so_far(suite, workspace)?.interrupted(), None);
+            continue;
+        }
         ensure!(!is_stopped(), "the run on Linux was interrupted");
         let how = status.map_or_else(|| "no end in time".to_owned(), describe_exit);
-        let tails = [workspace.standard_output().excerpt()?, workspace.standard_error().excerpt()?];
-        tails.join("\n").trim().clone_into(&mut results.output);
+        workspace.tails()?.join("\n").trim().clone_into(&mut results.output);
         let (code, output) = (status.and_then(|it| it.code()), quotation(&results.output));
         let ending = Ending { code, how, output, ..Ending::default() };
         let (reading, doubt) = part.read(suite, workspace, &ending).context("cannot read its results")?;
@@ -90,23 +104,26 @@ fn run(test: &Test, workspace: &Workspace, is_stopped: &dyn Fn() -> bool) -> any
     Ok(Results { may_lack_tests: progress.may_lack_tests, tests: progress.finish(suite).0, ..results })
 }
 
-/// Also kills what is left of the child's process group.
+/// Also kills what is left of the child's process group. `goes_on` gets the time since the call.
 #[expect(clippy::disallowed_methods, reason = "this run is in real time")]
 fn wait(
     child: &mut Child,
-    timeout: Duration,
-    is_stopped: &dyn Fn() -> bool,
+    mut goes_on: impl FnMut(Time) -> io::Result<bool>,
 ) -> io::Result<Option<ExitStatus>> {
-    let deadline = real_now() + timeout;
-    let mut status = child.try_wait()?;
-    while status.is_none() && real_now() < deadline && !is_stopped() {
-        std::thread::sleep(POLL_INTERVAL);
-        status = child.try_wait()?;
-    }
+    let began = real_now();
+    let mut poll = || {
+        let mut status = child.try_wait()?;
+        while status.is_none() && goes_on(Time::ZERO + (real_now() - began))? {
+            std::thread::sleep(POLL_INTERVAL);
+            status = child.try_wait()?;
+        }
+        Ok(status)
+    };
+    let status = poll();
     // The group is usually gone.
     let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
     child.wait()?;
-    Ok(status)
+    status
 }
 
 impl Workspace {
@@ -171,6 +188,11 @@ impl Workspace {
             .stdout(File::create(self.home.join("out"))?)
             .stderr(File::create(self.home.join("err"))?)
             .spawn()
+    }
+
+    /// The last lines of the latest part's standard output and standard error.
+    fn tails(&self) -> io::Result<[String; 2]> {
+        Ok([self.standard_output().excerpt()?, self.standard_error().excerpt()?])
     }
 
     fn command(&self, line: &str) -> Command {
@@ -248,7 +270,7 @@ impl Drop for Workspace {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+    ovid_suites::read_report(File::open(path)?)
 }
 
 /// Its arguments are the workspace, the suite's folder, more options for the overlay, and the command line.

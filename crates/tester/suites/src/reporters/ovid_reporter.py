@@ -90,6 +90,7 @@ class UnittestRun(Run):
         found = {name_of(test) for test in leaves(suite)}
         self.has_all_chosen = bool(self.chosen) and self.chosen <= found
         self.select(suite)
+        self.emit("plan", count=len(self.planned))
 
     def select(self, test: Any) -> bool:
         """Removes the tests that were not chosen from a suite. Returns whether `test` itself stays."""
@@ -164,6 +165,7 @@ class PytestRun(Run):
     def pytest_runtestloop(self, session: Any) -> bool | None:
         """This comes after the options and plugins that deselect tests."""
         if not ONLY_LISTS:
+            self.emit("plan", count=0 if session.config.option.collectonly else len(session.items))
             return None
         for item in session.items:
             fails = (not mark.args and "condition" not in mark.kwargs for mark in item.iter_markers("xfail"))

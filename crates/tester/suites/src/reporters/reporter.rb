@@ -24,6 +24,7 @@ module OvidReporter
 
       @reporter, @planned, @reported = reporter, planned, 0
       emit("begin")
+      emit("plan", count: planned)
     end
 
     def running?(reporter)
@@ -47,7 +48,9 @@ module OvidReporter
     def emit(event, fields = {})
       return unless @process == Process.pid
 
-      pairs = { event: event }.merge(fields).map { |key, value| "\"#{key}\":\"#{escape(value)}\"" }
+      pairs = { event: event }.merge(fields).map do |key, value|
+        "\"#{key}\":#{value.is_a?(Integer) ? value : "\"#{escape(value)}\""}"
+      end
       pairs << "\"ns\":#{CLOCK.call(Process::CLOCK_MONOTONIC, :nanosecond)}"
       @events.write("{#{pairs.join(",")}}\n")
     end

@@ -1,7 +1,6 @@
 //! Runs the parts of a suite on one of the test's hosts, one after the other.
 
-use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use ovid_agent::time::Time;
@@ -189,7 +188,7 @@ impl Outputs for HostOutputs<'_, '_> {
         let text = self.cluster.on_disk(self.host, name, move |machine, files| {
             match files.open(&machine.temporary_folder().join(FOLDER).join(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-                file => read_text(file?),
+                file => read_report(file?),
             }
         })?;
         Ok(self.cluster.masked(&text))
@@ -244,10 +243,4 @@ fn written_reports(files: &Files, folder: &Path, results: &Path) -> io::Result<V
     paths.retain(|path| is_report(path, &results));
     paths.sort();
     Ok(paths)
-}
-
-fn read_text(mut file: fs::File) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

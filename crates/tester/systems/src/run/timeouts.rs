@@ -1,8 +1,6 @@
 //! Ends the wait for a command that hangs, and keeps its stacks. A suite has a [`Watchdog`] for that, and any
 //! other command a fixed timeout.
 
-use std::time::Duration;
-
 use ovid_agent::time::Time;
 use ovid_cluster::hosts;
 use ovid_engine::NamedHost;
@@ -21,9 +19,8 @@ impl Tester<'_> {
         part: Option<&Part>,
         began: Time,
     ) -> anyhow::Result<Option<Expiry>> {
-        // A grade has fixed limits, and a case is a single test.
         let watched = self.system.test.suite.as_ref().zip(part);
-        let Some((suite, part)) = watched.filter(|(suite, part)| !suite.is_graded && !part.is_case()) else {
+        let Some((suite, part)) = watched.filter(|(suite, part)| part.has_watchdog(suite)) else {
             self.wait(self.now() + self.system.test.timeout, |cluster| !cluster.is_running(host)).await;
             return Ok(None);
         };
@@ -87,20 +84,8 @@ impl Tester<'_> {
         // Without a file, only the flag can allow a slow test.
         let test =
             if system.has_file { system.test.timeout } else { system.test.timeout.max(self.time_limit) };
-        let silence = if self.log().running_part.is_none() {
-            // Its tests may fail, so nothing is lost by ending it.
-            test
-        } else if system.servers.is_empty() {
-            SILENCE_MIN.max(SILENT_TESTS * test)
-        } else {
-            // Servers make waiting expensive.
-            SILENT_TESTS * test
-        };
-        Timeouts { test, silence, total: TOTAL_MIN.max(3 * silence) }
+        let timeouts = Timeouts::new(test, !system.servers.is_empty());
+        // While its tests may fail, nothing is lost by ending it.
+        if self.log().running_part.is_none() { Timeouts { silence: test, ..timeouts } } else { timeouts }
     }
 }
-
-/// A silent runner gets the time of so many tests.
-const SILENT_TESTS: u32 = 8;
-const SILENCE_MIN: Duration = Duration::from_secs(2 * 3600);
-const TOTAL_MIN: Duration = Duration::from_secs(6 * 3600);

@@ -11,8 +11,7 @@ pub(crate) fn hint(host: &str, epoch_ns: u64) -> String {
     let start = Timestamp::from_nanosecond(epoch_ns.into()).expect("any such number is before the year 9999");
     format!(
         "A program on {host} has found a certificate not yet valid, or expired. The hosts' calendar starts on \
-         {}. Set `date = YYYY-MM-DD` at the top of the file, or pass --date, with a day after the certificate \
-         was issued.",
+         {}. Pass --date with a day after the certificate was issued.",
         start.strftime("%Y-%m-%d")
     )
 }

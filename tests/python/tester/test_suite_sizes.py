@@ -18,6 +18,12 @@ for number in range(3):
     setattr(T, f"test_rest_{{number}}", lambda self: None)
 """
 CHATTER = "for number in itertools.count(): print('ok', number, flush=True); time.sleep(9)"
+GO = """package m
+import "testing"
+func TestA(t *testing.T) { panic("early") }
+func TestB(t *testing.T) {}
+func TestC(t *testing.T) {}
+"""
 TAP = """#!/bin/sh
 yes '# one line of a log that is of no interest' | head -c "$2"000000
 echo; echo "1..$1"; seq "$1" | sed 's/.*/ok & - the test with the number &/'
@@ -81,6 +87,16 @@ class Time(WithScripts):
         for text in self.text, stopped:
             self.assertRegex(text, r"test_t\.py:4 in T.test_last")
 
+    def test_the_tests_that_go_has_not_reached_are_counted(self):
+        self.require("go")
+        self.put("go.mod", "module m\n")
+        self.put("m_test.go", GO)
+        self.put(
+            "other_test.go", GO.replace("package m", "//go:build other\n\npackage m").replace("Test", "TestX")
+        )
+        report = self.search("--seed", 1, "--", "go", "test", "-vet=off", status=1, seeds=None)
+        self.assertEqual((verdicts(report), report["seeds"][0]["not_run"]), ({"TestA": "failed"}, 2))
+
     def test_progress_may_show_only_in_the_output_or_in_a_file_at_the_end(self):
         xml = """echo '<testsuite><testcase name="a"/></testsuite>' >r.xml"""
         for script, keys in [
@@ -140,3 +156,8 @@ class Messages(WithSuite):
     def test_those_about_a_command_name_no_line_of_a_file(self):
         said = self.ovid("--seed", 1, "--", "sh", "-c", "absent-program", status=2)
         self.assertIn("the command cannot run on", said)
+
+    def test_nor_one_of_its_keys(self):
+        said = self.ovid("--seed", 1, "--", "sh", "-c", "echo certificate has expired; exit 1", status=1)
+        self.assertIn("Pass --date", said)
+        self.assertNotIn("`date", said)

@@ -18,6 +18,7 @@
 mod catalog;
 mod ctest;
 mod go;
+mod go_plan;
 mod gradescope;
 mod junit;
 mod libtest;

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::output::Output;
 use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult};
 use crate::runner::{self, Format};
-use crate::{FOLDER, Suite, ctest, go, gradescope, junit, libtest, reporters, tap, verdicts};
+use crate::{FOLDER, Suite, ctest, go, go_plan, gradescope, junit, libtest, reporters, tap, verdicts};
 
 /// One command of a suite.
 #[derive(Debug)]
@@ -26,6 +26,8 @@ pub struct Part {
     pub(crate) prefix: String,
     /// The test binary that it needs in [`FOLDER`].
     pub(crate) binary: Option<PathBuf>,
+    /// The tests of that binary, if it is Go's and they are known.
+    pub(crate) go_plan: Vec<String>,
     /// The reports that earlier runs have left in the user's folder.
     pub(crate) old_reports: Vec<PathBuf>,
 }
@@ -125,6 +127,7 @@ impl Part {
             silence: Silence::Doubt,
             prefix: String::new(),
             binary: None,
+            go_plan: Vec::new(),
             old_reports: Vec::new(),
         }
     }
@@ -261,7 +264,7 @@ impl Part {
     ) -> io::Result<(Reading, Option<String>)> {
         let (mut reading, mut doubt, output) = (Reading::default(), None, &printed[0]);
         for &format in &self.formats {
-            let found = match format {
+            let mut found = match format {
                 Format::Events => reporters::read(&outputs.suite_file(reporters::EVENTS)?),
                 Format::Go if matches!(self.source, Source::Script) && !go::is_in(&output.text()) => continue,
                 Format::Go | Format::GoBinary => go::read(&output.text(), format == Format::Go),
@@ -292,6 +295,9 @@ impl Part {
                 Format::Verdicts if reading.is_empty() => verdicts::read(printed, suite.verdicts.as_ref()),
                 Format::Gradescope | Format::Tap | Format::Verdicts => continue,
             };
+            if !self.go_plan.is_empty() {
+                go_plan::count_not_run(&mut found, &self.go_plan);
+            }
             reading.append(&self.prefix, found);
         }
         Ok((reading, doubt))

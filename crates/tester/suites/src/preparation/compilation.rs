@@ -202,6 +202,8 @@ impl Compiled<'_> {
             } else {
                 runner::go_filter(&own)
             });
+            part.go_plan =
+                crate::go_plan::tests(&self.base.join(&start.folder), &bytes, &arguments.join(" "));
             if !suite.is_graded && go::has_test_main(&self.base.join(&start.folder)) {
                 part.silence = Silence::Skip;
             }

@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 use ovid_shell::excerpt;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct TestResult {
     pub name: String,
     pub outcome: Outcome,
@@ -57,6 +57,8 @@ pub struct Reading {
     pub(crate) tests: Vec<TestResult>,
     /// The tests that have begun, but have no result.
     pub(crate) unfinished: SortedSet<String>,
+    /// The number of tests that a runner has announced, but has neither begun nor reported.
+    pub(crate) not_run: usize,
     /// A failure outside the tests.
     pub(crate) error: Option<String>,
     /// Whether a runner has reported its end.
@@ -216,12 +218,20 @@ impl Reading {
         }
     }
 
+    /// Keeps only the results of a part that was stopped through no fault of a test.
+    #[must_use]
+    pub fn interrupted(self) -> Self {
+        let Self { tests, not_run, spans, .. } = self;
+        Self { tests, not_run, spans, is_cut_short: true, ..Self::default() }
+    }
+
     pub(crate) fn append(&mut self, prefix: &str, other: Self) {
         let named = |name: &String| format!("{prefix}{name}");
         self.tests.extend(other.tests.into_iter().map(|test| TestResult { name: named(&test.name), ..test }));
         self.unfinished.extend(other.unfinished.iter().map(named));
         self.error = self.error.take().or(other.error);
         self.spans.extend(other.spans.into_iter().map(|span| Span { test: named(&span.test), ..span }));
+        self.not_run += other.not_run;
         self.has_ended |= other.has_ended;
         self.is_cut_short |= other.is_cut_short;
         self.has_silent_runner |= other.has_silent_runner;

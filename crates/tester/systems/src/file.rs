@@ -109,6 +109,7 @@ impl System {
             line.clone_into(&mut command.text);
         }
         system.cluster.test_hosts = system.test.hosts(None);
+        system.cluster.has_file = false;
         let mut digest = FixedHasher::default();
         digest.write(line.as_bytes());
         Self { digest: digest.finish(), inherits: true, ..system }
@@ -201,7 +202,6 @@ impl System {
         let default_progress_s = 60 + compose.as_ref().map_or(0, |it| it.health_delay().as_secs());
         let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
         let setup = top.get("setup").map(|item| scope.script(item)).transpose()?;
-        let time_limit_s = number("time-limit", 1..=SECONDS_MAX, 20)?;
         let workload = workload::options(&top, clients, !test.commands.is_empty() || compose.is_some())?;
         let flag = |key, default| top.get(key).map_or(Ok(default), Item::boolean);
         let probes_ports = flag("probe-ports", test.commands.is_empty() && workload.is_none())?;
@@ -220,6 +220,7 @@ impl System {
             victims_max: usize::try_from(number("victims", 1..=HOSTS_MAX, HOSTS_MAX)?)
                 .expect("a small number"),
             limits: limits(&top)?,
+            has_file: true,
             machine_sockets: absolute_paths(&top, MACHINE_SOCKETS)?,
             node_files: NodeFiles::Changed,
             sanitizers: top.get("sanitizers").map_or(Ok(Policy::Fail), policy)?,
@@ -233,7 +234,7 @@ impl System {
             test_faults,
             workload,
             request_timeout: seconds(&top, "request-timeout", TIMEOUTS)?,
-            time_limit_s,
+            time_limit_s: number("time-limit", 1..=SECONDS_MAX, 20)?,
             fault_interval,
             longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
             longest_start: seconds(&top, "longest-start", 0.0..=60.0)?.unwrap_or(Duration::from_secs(3)),

@@ -1,7 +1,9 @@
 """`ovid test` with any runner: a verdict per test where there is a report, and no success after an early exit."""
 
 import json
+import os
 import shlex
+from unittest import mock
 
 from tester.test_suites import UNITTEST, WithSuite, verdicts
 
@@ -44,6 +46,42 @@ func TestNoisy(t *testing.T) {
     fmt.Println("=== RUN VOTE ===\\n--- FAIL: ping to 2")
     t.Log("it printed:\\n--- FAIL: TestPlain (0.00s)")
 }
+"""
+DOCTESTS = """//! ```
+//! assert_eq!(sums::half(3), 2);
+//! ```
+//! ```should_panic
+//! sums::half(0);
+//! ```
+//! ```should_panic
+//! panic!();
+//! ```
+//! ```no_run
+//! panic!();
+//! ```
+//! ```compile_fail
+//! sums::half(0);
+//! ```
+pub fn half(count: u32) -> u32 { count / 2 }
+"""
+MERGED = """//! ```
+//! assert!(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() < 1_000_000_000);
+//! ```
+//! ```
+//! std::process::exit(3);
+//! ```
+"""
+# As flaky does, it logs only the last try.
+RETRIES = """from _pytest.runner import runtestprotocol
+def pytest_runtest_protocol(item, nextitem):
+    runtestprotocol(item, log=False, nextitem=nextitem)
+    item._initrequest()
+"""
+# It emits the events that Mocha does for a test with a second try.
+MOCHA = """const runner = new (require("events"))();
+new (require(process.argv.find((it) => it.startsWith("--reporter=")).slice(11)))(runner);
+const test = { title: "counts", parent: { fullTitle: () => "vote" } };
+for (const name of ["start", "test", "retry", "test", "pass", "end"]) runner.emit(name, test, new Error("tied"));
 """
 
 
@@ -137,3 +175,38 @@ class Runners(WithSuite):
         self.put("system.toml", "test.suite = 'cargo test'")
         self.once("--test", "plain", status=0)
         self.once("--test", "plain", "--for-grader", status=2)
+
+    def test_documentation_tests_run_in_virtual_time(self):
+        self.require("cargo")
+        package = '[package]\nname = "{}"\nversion = "0.1.0"\nedition = "{}"\n'
+        self.put("Cargo.toml", package.format("sums", 2021) + '[workspace]\nmembers = ["new"]\n')
+        self.put("src/lib.rs", DOCTESTS)
+        self.put("new/Cargo.toml", package.format("new", 2024))
+        self.put("new/src/lib.rs", MERGED)
+        lines = {1: "failed", 4: "failed", 7: "passed", 10: "passed", 13: "failed"}
+        expected = {f"src/lib.rs - (line {line})": verdict for line, verdict in lines.items()}
+        expected.update({"new/src/lib.rs - (line 1)": "passed", "new/src/lib.rs - (line 4)": "failed"})
+        command = ["cargo", "test", "-q", "--workspace", "--", "--test-threads", 2]
+        self.assertEqual(self.once("--date", "2001-01-01", "--", *command, status=1), expected)
+
+    def test_a_second_try_hides_no_failure(self):
+        self.require("pytest-3")
+        self.require("node")
+        self.put("conftest.py", RETRIES)
+        self.put("test_a.py", "tries = [True, False]\ndef test_a(): assert tries.pop()\ndef test_b(): pass\n")
+        self.put("mocha/bin/mocha.js", MOCHA)
+        self.put("all", "#!/bin/sh\npytest-3 && node mocha/bin/mocha.js\n")
+        expected = {"test_a.py::test_a": "failed", "test_a.py::test_b": "passed", "vote.counts": "failed"}
+        self.assertEqual(self.once("--", "./all", status=1), expected)
+
+    def test_build_tools_behind_a_script_run_and_name_their_tests(self):
+        xml = "<testsuite><testcase classname='A' name='b'/></testsuite>"
+        report = "build/test-results/test/TEST-A.xml"
+        for name, text in ("new", xml), (report, xml), ("settings.gradle", ""), ("go.mod", ""):
+            self.put(name, text)
+        self.put("gradlew", f"#!/bin/sh\n[ -e {report} ] || cp new {report}\n")
+        verbose = r"=== RUN   TestA\n--- PASS: TestA (0s)\nPASS\n"
+        self.put("bin/go", f'#!/bin/sh\n[ "$*" != "test -v -count=1 ./..." ] || printf "{verbose}"\n')
+        self.put("all", "#!/bin/sh\n./gradlew build && go test ./...\n")
+        with mock.patch.dict(os.environ, PATH=f"{self.folder}/bin:{os.environ['PATH']}"):
+            self.assertEqual(self.once("--", "./all", status=0), {"A.b": "passed", "TestA": "passed"})

@@ -7,22 +7,23 @@ use std::path::Path;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 
+use crate::output::{Output, Tail};
 use crate::reading::{Mark, Outcome, Reading};
 
 /// The output of one binary.
 #[derive(Default)]
-struct Package<'a> {
-    name: Option<&'a str>,
+struct Package {
+    name: Option<String>,
     reading: Reading,
     /// What each test that has begun has printed.
-    outputs: SortedMap<&'a str, String>,
-    current: &'a str,
+    outputs: SortedMap<String, Tail>,
+    current: String,
     /// The line that is being read. The command `go` delays lines, so they then say nothing about times.
     line: Option<Mark>,
     /// The tests that wait for their turn to run in parallel.
-    paused: SortedSet<&'a str>,
+    paused: SortedSet<String>,
     /// Whether each subtest was skipped.
-    subtests: SortedMap<&'a str, bool>,
+    subtests: SortedMap<String, bool>,
 }
 
 /// Whether a test binary can mark its lines. Go's table of function names survives stripping.
@@ -43,29 +44,29 @@ pub(crate) fn verbose_flag(has_marks: bool) -> &'static str {
 }
 
 /// Whether a script's output has results of Go. Many other programs print `PASS` too.
-pub(crate) fn is_in(output: &str) -> bool {
+pub(crate) fn is_in(output: &Output) -> bool {
     output.lines().any(|line| {
-        named(line, "=== RUN   ").is_some()
-            || result(line).is_some()
+        named(&line, "=== RUN   ").is_some()
+            || result(&line).is_some()
             || line.starts_with("FAIL\t")
             || line.starts_with("ok  \t") && line.contains("\t(cached)")
     })
 }
 
 /// Only the command `go` `names_packages`, and its binaries do not.
-pub(crate) fn read(output: &str, names_packages: bool) -> Reading {
+pub(crate) fn read(output: &Output, names_packages: bool) -> Reading {
     let mut packages = Vec::new();
     let mut package = Package::default();
-    let has_marks = !names_packages && output.contains("\x16=== RUN   ");
+    let has_marks = !names_packages && output.lines().any(|line| line.contains("\x16=== RUN   "));
     for (place, line) in output.lines().enumerate() {
         package.line = (!names_packages).then_some(Mark::Line(place));
         if has_marks {
-            package.take_marked(line);
+            package.take_marked(&line);
             continue;
         }
         let summary = line.strip_prefix("ok  \t").or_else(|| line.strip_prefix("FAIL\t"));
         let Some(summary) = summary.filter(|_| names_packages) else {
-            package.take(line);
+            package.take(&line);
             continue;
         };
         if summary.contains("\t(cached)") {
@@ -79,32 +80,32 @@ pub(crate) fn read(output: &str, names_packages: bool) -> Reading {
         } else if line.starts_with("FAIL") {
             package.end(false);
         }
-        package.name = summary.split_whitespace().next();
+        package.name = summary.split_whitespace().next().map(str::to_owned);
         packages.push(std::mem::take(&mut package));
     }
     if packages.is_empty() || !package.outputs.is_empty() {
         packages.push(package);
     }
-    let has_several = packages.iter().filter_map(|it| it.name).collect::<SortedSet<_>>().len() > 1;
+    let has_several = packages.iter().filter_map(|it| it.name.as_ref()).collect::<SortedSet<_>>().len() > 1;
     let mut all = Reading::default();
     for package in packages {
-        let prefix = package.name.filter(|_| has_several).map(|name| format!("{name}."));
+        let prefix = package.name.as_ref().filter(|_| has_several).map(|name| format!("{name}."));
         all.append(&prefix.unwrap_or_default(), package.finish());
     }
     all
 }
 
 /// Reads the output of `-list`. Benchmarks are left out, since they do not run by default.
-pub(crate) fn read_list(output: &str) -> Reading {
-    let mut packages = vec![("", Reading { has_ended: true, ..Reading::default() })];
+pub(crate) fn read_list(output: &Output) -> Reading {
+    let mut packages = vec![(String::new(), Reading { has_ended: true, ..Reading::default() })];
     for line in output.lines() {
         let (name, package) = packages.last_mut().expect("it is never empty");
         let is_test = ["Test", "Example", "Fuzz"].iter().any(|kind| line.starts_with(kind));
         if is_test && line.chars().all(|it| it.is_alphanumeric() || it == '_') {
-            package.list(line);
+            package.list(&line);
         } else if let Some(summary) = line.strip_prefix("ok  \t") {
-            *name = summary.split_whitespace().next().unwrap_or_default();
-            packages.push(("", Reading::default()));
+            summary.split_whitespace().next().unwrap_or_default().clone_into(name);
+            packages.push((String::new(), Reading::default()));
         }
     }
     let has_several = packages.len() > 2;
@@ -115,42 +116,43 @@ pub(crate) fn read_list(output: &str) -> Reading {
     all
 }
 
-impl<'a> Package<'a> {
-    fn take_marked(&mut self, line: &'a str) {
+impl Package {
+    fn take_marked(&mut self, line: &str) {
         let mut pieces = line.split(MARK);
         pieces.next().filter(|text| !text.is_empty()).into_iter().for_each(|text| self.print(text));
         pieces.for_each(|own| self.take(own.trim_start()));
     }
 
-    fn take(&mut self, line: &'a str) {
+    fn take(&mut self, line: &str) {
         let is_indented = line.starts_with("    ");
         if let Some(name) = named(line, "=== RUN   ").filter(|_| !is_indented) {
-            self.current = parent(name);
+            parent(name).clone_into(&mut self.current);
             self.reading.has_ended = false;
             // A benchmark that passes has no result.
             if name == self.current && !name.starts_with("Benchmark") {
-                self.outputs.insert(name, String::new());
+                self.outputs.insert(name.to_owned(), Tail::default());
                 self.reading.unfinished.insert(name.to_owned());
                 self.reading.begin_span(name, self.line);
             }
         } else if let Some(name) = named(line, "=== PAUSE ").filter(|_| !is_indented) {
-            self.paused.insert(name);
+            self.paused.insert(name.to_owned());
             self.reading.end_span(name, self.line);
         } else if let Some(name) = named(line, "=== CONT  ").or_else(|| named(line, "=== NAME  ")) {
             if self.paused.remove(name) && name == parent(name) {
                 self.reading.begin_span(name, self.line);
             }
-            self.current = parent(name);
+            parent(name).clone_into(&mut self.current);
         } else if let Some((name, outcome)) = result(line) {
             // Go indents what a test logs, and the results of subtests.
             let is_logged = is_indented && line.trim_start().starts_with("--- ");
             if name != parent(name) {
-                *self.subtests.entry(name).or_insert(true) &= outcome == Outcome::Skipped;
+                *self.subtests.entry(name.to_owned()).or_insert(true) &= outcome == Outcome::Skipped;
             } else if is_logged {
                 self.print(line);
             } else if self.outputs.contains_key(name) || outcome == Outcome::Failed && !is_indented {
                 self.reading.end_span(name, self.line);
-                self.reading.add(name, outcome, self.outputs.get(name).map_or("", String::as_str));
+                let output = self.outputs.get_mut(name).map(std::mem::take).unwrap_or_default();
+                self.reading.add(name, outcome, &output.text());
             }
         } else if self.reading.unfinished.is_empty() && (line.ends_with("PASS") || line == "FAIL") {
             self.end(line != "FAIL");
@@ -160,8 +162,8 @@ impl<'a> Package<'a> {
     }
 
     fn print(&mut self, line: &str) {
-        if let Some(output) = self.outputs.get_mut(self.current) {
-            output.extend([line.strip_prefix("    ").unwrap_or(line), "\n"]);
+        if let Some(output) = self.outputs.get_mut(&self.current) {
+            output.push(line.strip_prefix("    ").unwrap_or(line));
         }
     }
 
@@ -176,13 +178,14 @@ impl<'a> Package<'a> {
     fn finish(mut self) -> Reading {
         self.reading.unfinished.retain(|name| !self.paused.contains(name.as_str()));
         if !self.reading.has_ended && !self.outputs.is_empty() {
+            self.reading.is_cut_short = !self.reading.has_failure();
             self.reading.cut_short();
         }
         // Go passes a subtest whose own subtests were all skipped, so only the innermost ones count.
         let outer: SortedSet<_> =
             self.subtests.keys().filter_map(|it| Some(it.rsplit_once('/')?.0)).collect();
         let mut are_all_skipped = SortedMap::new();
-        for (name, is_skipped) in self.subtests.iter().filter(|(name, _)| !outer.contains(**name)) {
+        for (name, is_skipped) in self.subtests.iter().filter(|(name, _)| !outer.contains(name.as_str())) {
             *are_all_skipped.entry(parent(name)).or_insert(true) &= is_skipped;
         }
         for test in self.reading.tests.iter_mut().filter(|test| test.outcome == Outcome::Passed) {

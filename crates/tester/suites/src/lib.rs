@@ -21,6 +21,7 @@ mod go;
 mod gradescope;
 mod junit;
 mod libtest;
+mod nextest;
 mod output;
 mod part;
 mod preparation;

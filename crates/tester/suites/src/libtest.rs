@@ -7,32 +7,34 @@
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::listed;
 
+use crate::output::{Output, Tail};
 use crate::reading::{Outcome, Reading};
 
 /// `list` is the output of `--list` for the only binary, or empty.
-pub(crate) fn read(output: &str, list: &str, is_serial: bool) -> Reading {
+pub(crate) fn read(output: &Output, list: &str, is_serial: bool) -> Reading {
     let planned: Vec<_> = list.lines().filter_map(|line| line.strip_suffix(": test")).collect();
     let mut all = Reading::default();
     let mut lines = output.lines();
-    while let Some(count) = lines.find_map(announced_count) {
-        let mut body = Vec::new();
-        let totals = lines.find(|line| {
-            body.push(*line);
-            line.starts_with("test result: ")
-        });
+    while let Some(count) = lines.find_map(|line| announced_count(&line)) {
         let planned = if planned.len() == count { &planned[..] } else { &[] };
-        all.append("", Binary { count, lines: &body, totals, planned, is_serial }.read());
+        let mut binary = Binary { count, planned, is_serial, ..Binary::default() };
+        while binary.totals.is_none()
+            && let Some(line) = lines.next()
+        {
+            binary.take(&line);
+        }
+        all.append("", binary.finish());
     }
     all
 }
 
 /// `all` is the output of `--list`, and `ignored` that with `--ignored` too.
-pub(crate) fn read_list(all: &str, ignored: &str) -> Reading {
+pub(crate) fn read_list(all: &Output, ignored: &str) -> Reading {
     let ignored: SortedSet<_> = ignored.lines().collect();
     let mut reading = Reading { has_ended: true, ..Reading::default() };
     for line in all.lines() {
         match line.strip_suffix(": test") {
-            Some(name) if ignored.contains(line) => reading.add(name, Outcome::Skipped, "ignored"),
+            Some(name) if ignored.contains(line.as_str()) => reading.add(name, Outcome::Skipped, "ignored"),
             Some(name) => reading.list(name),
             None => {}
         }
@@ -45,45 +47,115 @@ pub(crate) fn is_in(binary: &[u8]) -> bool {
     memchr::memmem::find(binary, b"RUST_TEST_NOCAPTURE").is_some()
 }
 
+/// Splits the line with which a test begins into its name and the rest.
+pub(crate) fn start(line: &str) -> Option<(&str, &str)> {
+    let (name, rest) = line.strip_prefix("test ")?.split_once(" ... ")?;
+    Some((MODES.iter().find_map(|mode| name.strip_suffix(mode)).unwrap_or(name), rest))
+}
+
 /// The output of one binary.
+#[derive(Default)]
 struct Binary<'a> {
     count: usize,
-    lines: &'a [&'a str],
-    totals: Option<&'a str>,
     planned: &'a [&'a str],
     is_serial: bool,
+    started: Vec<Started>,
+    /// The tests that the runner has called slow.
+    slow: Vec<String>,
+    section: Section,
+    /// The names in the latest list of failures.
+    failures: SortedSet<String>,
+    /// The output of each failed test.
+    outputs: SortedMap<String, Tail>,
+    totals: Option<String>,
+}
+
+/// What has followed the name of a test.
+struct Started {
+    name: String,
+    why_ignored: Option<String>,
+    has_ok: bool,
+    has_failed: bool,
+}
+
+#[derive(Default, PartialEq, Eq)]
+enum Section {
+    #[default]
+    Progress,
+    Successes,
+    Failures,
+    /// The captured output of this test.
+    Output(String),
 }
 
 impl Binary<'_> {
-    fn read(&self) -> Reading {
-        let Self { count, lines, totals, .. } = *self;
+    fn take(&mut self, line: &str) {
+        let heading = line.strip_prefix("---- ").and_then(|it| it.strip_suffix(" stdout ----"));
+        if line.starts_with("test result: ") {
+            self.totals = Some(line.to_owned());
+        } else if line == "failures:" {
+            self.section = Section::Failures;
+            self.failures.clear();
+        } else if self.section == Section::Progress {
+            self.take_progress(line);
+        } else if let Some(name) = heading.filter(|_| self.section != Section::Successes) {
+            self.section = Section::Output(name.to_owned());
+        } else if let Section::Output(name) = &self.section {
+            self.outputs.entry(name.clone()).or_default().push(line);
+        } else if self.section == Section::Failures {
+            self.failures.extend(line.strip_prefix("    ").map(str::to_owned));
+        }
+    }
+
+    fn take_progress(&mut self, line: &str) {
+        let slow = || Some(line.strip_prefix("test ")?.split_once(" has been running for over ")?.0);
+        if line == "successes:" {
+            self.section = Section::Successes;
+        } else if let Some((name, rest)) = start(line) {
+            let why_ignored = rest.strip_prefix("ignored").map(|it| it.trim_start_matches(", ").to_owned());
+            self.started.push(Started {
+                name: name.to_owned(),
+                why_ignored,
+                has_ok: false,
+                has_failed: false,
+            });
+        } else {
+            self.slow.extend(slow().map(str::to_owned));
+        }
+        if let Some(test) = self.started.last_mut() {
+            test.has_ok |= line.ends_with("ok");
+            test.has_failed |= line.ends_with("FAILED");
+        }
+    }
+
+    fn finish(self) -> Reading {
+        let mut reading = self.results();
+        let named: SortedSet<_> =
+            reading.tests.iter().map(|it| &it.name).chain(&reading.unfinished).collect();
+        let not_run = if self.totals.is_none() { self.count.saturating_sub(named.len()) } else { 0 };
+        reading.not_run = not_run;
+        reading
+    }
+
+    fn results(&self) -> Reading {
+        let Self { count, totals, failures, .. } = self;
         let mut reading = Reading { has_ended: totals.is_some(), ..Reading::default() };
-        let is_heading = |line: &&str| ["failures:", "successes:"].contains(line);
-        let (progress, details) = lines.split_at(lines.iter().position(is_heading).unwrap_or(lines.len()));
-        let list = details.rsplit(|line| *line == "failures:").next().filter(|it| it.len() < details.len());
-        let failures: SortedSet<_> =
-            list.into_iter().flatten().filter_map(|it| it.strip_prefix("    ")).collect();
-        let outputs = captured(details);
-        let output = |name: &str| outputs.get(name).map_or("", String::as_str);
-        let start = |line| Some(str::strip_prefix(line, "test ")?.split_once(" ... ")?.0);
-        for own in progress.chunk_by(|_, next| !next.starts_with("test ") || !next.contains(" ... ")) {
-            let Some(name) = start(own[0]) else { continue };
-            let name = name.trim_end_matches(" - should panic");
-            let ends_with = |word| own.iter().any(|line| line.ends_with(word));
-            if failures.contains(name) || totals.is_none() && ends_with("FAILED") {
-                reading.add(name, Outcome::Failed, output(name));
-            } else if let Some((_, reason)) = own[0].split_once(" ... ignored") {
-                reading.add(name, Outcome::Skipped, reason.trim_start_matches(", "));
-            } else if ends_with("ok") {
+        let output = |name: &str| self.outputs.get(name).map(Tail::text).unwrap_or_default();
+        for Started { name, why_ignored, has_ok, has_failed } in &self.started {
+            if failures.contains(name) || totals.is_none() && *has_failed {
+                reading.add(name, Outcome::Failed, &output(name));
+            } else if let Some(reason) = why_ignored {
+                reading.add(name, Outcome::Skipped, reason);
+            } else if *has_ok {
                 reading.add(name, Outcome::Passed, "");
             } else {
-                reading.unfinished.insert(name.to_owned());
+                reading.unfinished.insert(name.clone());
             }
         }
         let has_lines = !reading.tests.is_empty();
         // With `--quiet`, only these are named.
-        for name in unreported(failures.iter().copied(), &reading) {
-            reading.add(name, Outcome::Failed, output(name));
+        for name in unreported(failures.iter().map(String::as_str), &reading) {
+            reading.add(name, Outcome::Failed, &output(name));
         }
         let missing = unreported(self.planned.iter().copied(), &reading);
         if totals.is_none() {
@@ -99,7 +171,7 @@ impl Binary<'_> {
         }
         if !self.is_serial && self.planned.is_empty() {
             reading.unfinished.clear();
-        } else if has_lines && reading.tests.len() != count {
+        } else if has_lines && reading.tests.len() != *count {
             reading.error =
                 Some(format!("The runner announced {count} tests, but reported {}.", reading.tests.len()));
         }
@@ -109,7 +181,7 @@ impl Binary<'_> {
     }
 
     fn total_passed(&self) -> Option<usize> {
-        self.totals?.split_once(" passed;")?.0.rsplit(' ').next()?.parse().ok()
+        self.totals.as_ref()?.split_once(" passed;")?.0.rsplit(' ').next()?.parse().ok()
     }
 
     /// Blames a test only if it must be the cause. `missing` are the planned tests without a result.
@@ -119,12 +191,10 @@ impl Binary<'_> {
             reading.cut_short();
             return;
         }
-        let slow =
-            |line| Some(str::strip_prefix(line, "test ")?.split_once(" has been running for over ")?.0);
         let suspects = if missing.len() == 1 {
             missing.to_vec()
         } else {
-            unreported(self.lines.iter().copied().filter_map(slow), reading)
+            unreported(self.slow.iter().map(String::as_str), reading)
         };
         reading.unfinished.extend(suspects.into_iter().map(str::to_owned));
         if reading.unfinished.is_empty() {
@@ -147,17 +217,8 @@ fn announced_count(line: &str) -> Option<usize> {
     line.strip_prefix("running ")?.trim_end_matches('s').strip_suffix(" test")?.parse().ok()
 }
 
-/// The output of each failed test.
-fn captured<'a>(details: &[&'a str]) -> SortedMap<&'a str, String> {
-    let mut outputs = SortedMap::new();
-    for section in details.chunk_by(|_, next| !next.starts_with("---- ") && *next != "failures:") {
-        if let Some(name) = section[0].strip_prefix("---- ").and_then(|it| it.strip_suffix(" stdout ----")) {
-            outputs.entry(name).or_insert_with(|| section[1..].join("\n"));
-        }
-    }
-    outputs
-}
-
 /// The file to which a part writes the output of `--list`.
 pub(crate) const LIST: &str = "list";
+/// The runner appends these to a name only in the line with which the test begins.
+const MODES: [&str; 3] = [" - should panic", " - compile fail", " - compile"];
 const NAMES_MAX: usize = 4;

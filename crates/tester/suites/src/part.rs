@@ -7,9 +7,11 @@ use ovid_shell::{Command, Ending};
 use serde_json::json;
 
 use crate::output::Output;
-use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult};
+use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult, failed_tests};
 use crate::runner::{self, Format};
-use crate::{FOLDER, Suite, ctest, go, gradescope, junit, libtest, reporters, tap, verdicts};
+use crate::{
+    FOLDER, Suite, ctest, go, gradescope, junit, libtest, nextest, preparation, reporters, tap, verdicts,
+};
 
 /// One command of a suite.
 #[derive(Debug)]
@@ -26,6 +28,10 @@ pub struct Part {
     pub(crate) prefix: String,
     /// The test binary that it needs in [`FOLDER`].
     pub(crate) binary: Option<PathBuf>,
+    /// Whether it needs the wrapper of `go` there.
+    pub(crate) wraps_go: bool,
+    /// Whether a case fails unless its runner reports a test that has passed.
+    pub(crate) needs_report: bool,
     /// The reports that earlier runs have left in the user's folder.
     pub(crate) old_reports: Vec<PathBuf>,
 }
@@ -54,6 +60,10 @@ pub(crate) enum Silence {
     Doubt,
     /// The part is one test with this name, and is judged by its exit status.
     Status(String),
+    /// The same for a program that is a test by design, which needs no note.
+    Test(String),
+    /// The build has already found the outcome and the message of these tests.
+    Settled(Vec<(String, Outcome, String)>),
     /// With status 0, a Go package's `TestMain` has chosen to run no tests.
     Skip,
 }
@@ -74,6 +84,7 @@ pub trait Outputs {
 /// What a host must do before a part starts.
 pub struct Installation {
     binary: Option<PathBuf>,
+    wraps_go: bool,
     /// The names of the chosen tests, as JSON, if it has reporters.
     chosen: Option<String>,
     lab_files: Option<String>,
@@ -95,6 +106,9 @@ impl Installation {
         let mut files = Vec::new();
         if let Some(binary) = &self.binary {
             files.push((binary.file_name().unwrap_or_default().into(), fs::read(binary)?, 0o755));
+        }
+        if self.wraps_go {
+            files.push(("go".into(), preparation::GO_WRAPPER.into(), 0o755));
         }
         if let Some(chosen) = &self.chosen {
             let own = [(reporters::CHOSEN, &**chosen), (reporters::EVENTS, "")];
@@ -125,6 +139,8 @@ impl Part {
             silence: Silence::Doubt,
             prefix: String::new(),
             binary: None,
+            wraps_go: false,
+            needs_report: false,
             old_reports: Vec::new(),
         }
     }
@@ -147,6 +163,7 @@ impl Part {
         let has_reporters = self.formats.contains(&Format::Events) || suite.lab_files.is_some();
         Installation {
             binary: self.binary.clone(),
+            wraps_go: self.wraps_go,
             chosen: has_reporters.then(|| json!(chosen).to_string()),
             lab_files: suite.lab_files.as_ref().map(|names| names.join("\0")),
             formats: self.formats.clone(),
@@ -263,15 +280,11 @@ impl Part {
         for &format in &self.formats {
             let found = match format {
                 Format::Events => reporters::read(&outputs.suite_file(reporters::EVENTS)?),
-                Format::Go if matches!(self.source, Source::Script) && !go::is_in(&output.text()) => continue,
-                Format::Go | Format::GoBinary => go::read(&output.text(), format == Format::Go),
-                Format::Libtest => {
-                    libtest::read(&output.text(), &outputs.suite_file(libtest::LIST)?, !suite.is_bare)
-                }
-                Format::GoList => go::read_list(&output.text()),
-                Format::LibtestList => {
-                    libtest::read_list(&output.text(), &outputs.suite_file(libtest::LIST)?)
-                }
+                Format::Go if matches!(self.source, Source::Script) && !go::is_in(output) => continue,
+                Format::Go | Format::GoBinary => go::read(output, format == Format::Go),
+                Format::Libtest => libtest::read(output, &outputs.suite_file(libtest::LIST)?, !suite.is_bare),
+                Format::GoList => go::read_list(output),
+                Format::LibtestList => libtest::read_list(output, &outputs.suite_file(libtest::LIST)?),
                 Format::Junit => {
                     for xml in outputs.runner_reports()? {
                         match junit::read(&xml) {
@@ -279,7 +292,10 @@ impl Part {
                             Err(error) => doubt = Some(format!("A report is not JUnit XML: {error}.")),
                         }
                     }
-                    ctest::add_spans(&mut reading, &output.text());
+                    ctest::add_tries(&mut reading, output);
+                    if matches!(self.source, Source::Script) {
+                        nextest::add_results(&mut reading, &printed[1]);
+                    }
                     continue;
                 }
                 // Any script may have a file of this name for another purpose.
@@ -288,7 +304,7 @@ impl Part {
                     json.and_then(|json| gradescope::read(&json).ok()).unwrap_or_default()
                 }
                 // A runner with a reporter may print TAP too.
-                Format::Tap if reading.is_empty() => tap::read(&output.text()),
+                Format::Tap if reading.is_empty() => tap::read(output),
                 Format::Verdicts if reading.is_empty() => verdicts::read(printed, suite.verdicts.as_ref()),
                 Format::Gradescope | Format::Tap | Format::Verdicts => continue,
             };
@@ -306,10 +322,12 @@ impl Part {
         outputs: &[Output],
         reading: &Reading,
     ) -> TestResult {
-        let needs_report = suite.is_graded && suite.pass.is_none() && !self.formats.is_empty();
+        let needs_report = self.needs_report;
         let has_pass = reading.tests.iter().any(|test| test.outcome == Outcome::Passed);
         let why = if ending.code != Some(0) {
             Some(format!("The command gave {}", ending.how))
+        } else if let Some(test) = failed_tests(&reading.tests).next() {
+            Some(format!("The command gave {}, but the test {} has failed", ending.how, test.name))
         } else if reading.is_cut_short || needs_report && !reading.is_complete() {
             Some("The runner exited before its tests had ended".to_owned())
         } else if needs_report && !has_pass {
@@ -329,6 +347,15 @@ impl Part {
                 reading.note = Some(format!(
                     "`{name}` reported no tests, so it is one test, judged only by its exit status."
                 ));
+            }
+            Silence::Test(name) => {
+                let why = (ending.code != Some(0)).then(|| format!("The test gave {}", ending.how));
+                reading.tests.push(single_test(name, why, ending));
+            }
+            Silence::Settled(tests) => {
+                for (name, outcome, message) in tests {
+                    reading.add(name, *outcome, message);
+                }
             }
             Silence::Skip if ending.code == Some(0) => {
                 reading.add(&format!("{}TestMain", self.prefix), Outcome::Skipped, "it ran no tests");

@@ -1,12 +1,16 @@
 //! Turns a suite into its parts, outside virtual time.
 
+mod build_tools;
 mod compilation;
+mod doctests;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use ovid_shell::{self as shell, Command, Word};
 
+use self::build_tools::BuildTools;
+pub(crate) use self::build_tools::GO_WRAPPER;
 pub use self::compilation::BuildFailure;
 use crate::part::{Part, Silence, Source};
 use crate::runner::{self, Format, Runner};
@@ -31,7 +35,10 @@ impl Suite {
             } else if let Some(path) = &self.results {
                 parts.push(with_results(command, path, base));
             } else if self.verdicts.is_some() {
-                parts.push(Part { formats: vec![Format::Verdicts], ..Part::new(command, Source::Runners) });
+                let mut part =
+                    Part { formats: vec![Format::Verdicts], ..Part::new(command, Source::Runners) };
+                BuildTools::of(base).forget_results(&mut part.command);
+                parts.push(part);
             } else if let Some(compiled) = compilation::parts(self, command, base, scratch)? {
                 ensure!(
                     !compiled.is_empty() || !self.chosen.is_empty(),
@@ -82,17 +89,31 @@ fn whole(suite: &Suite, original: &Command, base: &Path, chosen: &[String]) -> P
     let mut part = Part::new(original, Source::Runners);
     let mut runners = Vec::new();
     let lists = |runner| suite.only_lists && matches!(runner, Runner::Go | Runner::GoBinary { .. });
-    for (place, (runner, words)) in runner::find(&original.text, base).into_iter().enumerate().rev() {
+    let mut commands = runner::find(&original.text, base);
+    // Before other commands, such a build usually only prepares them.
+    if let Some((runner @ None, words)) = commands.last_mut() {
+        *runner = runner::of_build(words);
+    }
+    let has_script = commands.iter().any(|(runner, words)| runner.is_none() && words[0].text != "cd");
+    for (place, (runner, words)) in commands.into_iter().enumerate().rev() {
         // A `once` command is a suite only for the runners of `ends_with_runner`.
         let is_wanted = |it: &Runner| !suite.is_implied || it.format() != Format::Junit;
         let Some(runner) = runner.filter(is_wanted) else { continue };
-        let last_flag = if runner == Runner::Nextest { "--" } else { "-args" };
-        let own = words.iter().take_while(|it| it.text != last_flag && !it.text.starts_with('#'));
-        let end = own.last().map_or(0, |word| word.span.end);
         let flags =
             if lists(runner) { runner::go_list_flag(&words) } else { runner.flags(&words, place, chosen) };
-        part.command.text.insert_str(end, &flags);
+        runner.add_flags(&mut part.command.text, &words, &flags);
         runners.push(runner);
+    }
+    let tools = if suite.is_implied { BuildTools::default() } else { BuildTools::of(base) };
+    if has_script || runners.contains(&Runner::Maven) {
+        tools.forget_results(&mut part.command);
+    }
+    // In a lab, Go's results must not replace the script's own verdicts.
+    if runners.contains(&Runner::Gotestsum) || has_script && !suite.is_graded {
+        part.wraps_go = tools.wrap_go(&mut part.command);
+    }
+    if has_script && tools.has_gradle && suite.is_bare && !runners.is_empty() {
+        runners.push(Runner::Gradle);
     }
     if runners.is_empty() {
         part.source = Source::Script;
@@ -133,6 +154,12 @@ fn whole(suite: &Suite, original: &Command, base: &Path, chosen: &[String]) -> P
 fn with_results(command: &Command, path: &Path, base: &Path) -> Part {
     let mut part = Part::new(command, Source::Junit(path.to_owned()));
     part.old_reports = junit::existing(base, path);
+    for (runner, words) in runner::find(&command.text, base) {
+        if runner == Some(Runner::Ctest) {
+            runner::remove_ctest_retries(&mut part.command.text, &words);
+        }
+    }
+    BuildTools::of(base).forget_results(&mut part.command);
     let commands = shell::commands(&command.text);
     let mut programs = commands.iter().filter_map(|words| shell::program(words).first());
     if programs.any(|program| ["node", "nodejs", "npm", "yarn", "pnpm"].contains(&program.name())) {
@@ -142,19 +169,32 @@ fn with_results(command: &Command, path: &Path, base: &Path) -> Part {
     part
 }
 
-/// If the status of a case is that of a known runner, that runner must not exit early.
+/// If the status of a case is that of a known runner, that runner must neither exit early nor report a failure.
 /// In a grade without `pass`, it must also report a test that has passed.
 fn case(suite: &Suite, name: &str, command: &Command, base: &Path) -> Part {
     let source = || Source::Case(name.to_owned());
     let mut part = Part::new(command, source());
     let last = runner::last(&command.text, base);
     let is_script = |words: &[Word]| runner::is_python_test_script(words, base);
-    if suite.is_graded
-        && suite.pass.is_none()
+    // Cargo's output shows an early exit as it is, and its tests may need their threads.
+    if suite.pass.is_none()
+        && (suite.is_graded || last != Some(Runner::Cargo))
         && (last.is_some() || matches!(&shell::commands(&command.text)[..], [words] if is_script(words)))
     {
-        return Part { source: source(), ..whole(suite, command, base, &[]) };
+        // An early exit of the launcher leaves no trace but the lack of its report.
+        let needs_report = suite.is_graded || last == Some(Runner::JunitConsole);
+        return Part { source: source(), needs_report, ..whole(suite, command, base, &[]) };
     }
+    for (runner, words) in runner::find(&command.text, base).into_iter().rev() {
+        match runner {
+            Some(it @ Runner::Go) if !words.iter().any(|word| word.text.starts_with("-count")) => {
+                it.add_flags(&mut part.command.text, &words, " -count=1");
+            }
+            Some(it @ Runner::Ctest) => it.add_flags(&mut part.command.text, &words, ""),
+            _ => {}
+        }
+    }
+    BuildTools::of(base).forget_results(&mut part.command);
     let Some(runner) = last else { return part };
     match runner {
         // A reporter would change the output, which `pass` may need.

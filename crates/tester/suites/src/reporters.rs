@@ -228,7 +228,7 @@ fn with_prefix(line: &str, name: &str, prefix: &str) -> String {
     result
 }
 
-pub(crate) const FILES: [(&str, &str); 9] = [
+pub(crate) const FILES: [(&str, &str); 11] = [
     ("sitecustomize.py", include_str!("reporters/sitecustomize.py")),
     ("ovid_reporter.py", include_str!("reporters/ovid_reporter.py")),
     ("ovid_gradescope.py", include_str!("reporters/ovid_gradescope.py")),
@@ -237,6 +237,8 @@ pub(crate) const FILES: [(&str, &str); 9] = [
     ("preload.cjs", include_str!("reporters/preload.cjs")),
     ("node_reporter.cjs", include_str!("reporters/node_reporter.cjs")),
     ("jest_reporter.cjs", include_str!("reporters/jest_reporter.cjs")),
+    ("mocha_reporter.cjs", include_str!("reporters/mocha_reporter.cjs")),
+    ("vitest_reporter.mjs", include_str!("reporters/vitest_reporter.mjs")),
     ("reporter.rb", include_str!("reporters/reporter.rb")),
 ];
 /// Python's reporter reads the first of these files, and all reporters write the second.

@@ -16,6 +16,7 @@ pub(crate) enum Runner {
     Cargo,
     Nextest,
     Ctest,
+    Gotestsum,
     JunitConsole,
     Maven,
     Gradle,
@@ -69,6 +70,39 @@ pub(crate) fn find(line: &str, base: &Path) -> Vec<(Option<Runner>, Vec<Word>)> 
         found.push((recognise(shell::program(&words), &folder), words));
     }
     found
+}
+
+/// The runner of a command that builds a project, and runs its tests on the way.
+pub(crate) fn of_build(words: &[Word]) -> Option<Runner> {
+    let [program, arguments @ ..] = shell::program(words) else { return None };
+    let mut tasks =
+        arguments.iter().filter_map(|word| word.text.rsplit(':').next()).filter(|it| !it.starts_with('-'));
+    let is_of_gradle = |task: &str| {
+        ["build", "buildNeeded", "buildDependents"].contains(&task)
+            || (task.ends_with("Test") || task.ends_with("Tests")) && !task.starts_with("assemble")
+    };
+    match program.name() {
+        "gradle" | "gradlew" => tasks.any(is_of_gradle).then_some(Runner::Gradle),
+        "mvn" | "mvnw" => {
+            tasks.any(|it| ["package", "install", "deploy"].contains(&it)).then_some(Runner::Maven)
+        }
+        _ => None,
+    }
+}
+
+/// Blanks out `--repeat until-pass` and `after-timeout`, so that the XML describes the try that has failed.
+pub(crate) fn remove_ctest_retries(line: &mut String, words: &[Word]) {
+    let is_retry = |mode: &str| mode.starts_with("until-pass:") || mode.starts_with("after-timeout:");
+    for pair in words.windows(2) {
+        let span = match pair[1].text.strip_prefix("--repeat=") {
+            Some(mode) if is_retry(mode) => pair[1].span.clone(),
+            None if pair[0].text == "--repeat" && is_retry(&pair[1].text) => {
+                pair[0].span.start..pair[1].span.end
+            }
+            _ => continue,
+        };
+        line.replace_range(span.clone(), &" ".repeat(span.len()));
+    }
 }
 
 /// Only then does Rust's runner name a test before it has ended, so that a crash can be attributed.
@@ -129,7 +163,12 @@ impl Runner {
             Self::Go => Format::Go,
             Self::GoBinary { .. } => Format::GoBinary,
             Self::Cargo => Format::Libtest,
-            Self::Nextest | Self::Ctest | Self::JunitConsole | Self::Maven | Self::Gradle => Format::Junit,
+            Self::Nextest
+            | Self::Ctest
+            | Self::Gotestsum
+            | Self::JunitConsole
+            | Self::Maven
+            | Self::Gradle => Format::Junit,
         }
     }
 
@@ -144,11 +183,22 @@ impl Runner {
             }
             Self::Nextest => format!(" --tool-config-file ovid:/tmp/{FOLDER}/{NEXTEST_SETTINGS}"),
             Self::Ctest => format!(" --output-junit /tmp/{FOLDER}/ctest-{place}.xml"),
+            Self::Gotestsum => format!(" --junitfile /tmp/{FOLDER}/gotestsum-{place}.xml"),
             Self::JunitConsole if !has("--reports-dir") => format!(" --reports-dir=/tmp/{FOLDER}/{place}"),
             // Otherwise Gradle skips the tests that have passed before, or takes their reports from a cache.
             Self::Gradle => " --rerun-tasks".to_owned(),
             _ => String::new(),
         }
+    }
+
+    /// Puts `flags` behind the runner's own among its `words` in a line, and removes those that hide a failure.
+    pub(crate) fn add_flags(self, line: &mut String, words: &[Word], flags: &str) {
+        let last_flag = if matches!(self, Self::Nextest | Self::Gotestsum) { "--" } else { "-args" };
+        let own = words.iter().take_while(|it| it.text != last_flag && !it.text.starts_with('#'));
+        if self == Self::Ctest {
+            remove_ctest_retries(line, words);
+        }
+        line.insert_str(own.last().map_or(0, |word| word.span.end), flags);
     }
 }
 
@@ -170,6 +220,7 @@ fn recognise(words: &[Word], folder: &Path) -> Option<Runner> {
         ["jest" | "vitest" | "mocha", ..] | ["npx", "jest" | "vitest" | "mocha", ..] => Runner::Node,
         ["rspec", ..] | ["bundle", "exec", "rspec", ..] => Runner::Ruby,
         ["ctest", ..] => Runner::Ctest,
+        ["gotestsum", ..] if names.get(1) != Some(&"tool") => Runner::Gotestsum,
         ["java", ..] if is_console_started(&names) => Runner::JunitConsole,
         ["mvn" | "mvnw", ..] if has(&["test", "integration-test", "verify"]) => Runner::Maven,
         ["gradle" | "gradlew", ..] if has(&["test", "check"]) => Runner::Gradle,

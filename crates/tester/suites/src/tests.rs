@@ -108,7 +108,7 @@ fn a_test_that_has_passed_before_the_faults_must_pass_after_them() {
 
 #[test]
 fn a_bare_command_is_one_test() {
-    for output in ["", "PASS\n", "FAIL\n", "ok\n", "1..3\n", "ok  \texample\t0.1s\n"] {
+    for output in ["", "PASS\n", "FAIL\n", "ok\n", "range:\n1..3\n", "ok  \texample\t0.1s\n"] {
         assert_eq!(gap(&bare("./check"), output), None, "{output}");
     }
     let mut progress = Progress::default();
@@ -124,13 +124,53 @@ fn a_status_is_no_evidence_for_a_file_a_grade_a_named_test_or_a_known_runner() {
     for settings in [Suite::default(), graded, named] {
         assert!(gap(&prepared("./check", settings), "").is_some());
     }
-    for line in
-        ["pytest", "node --test", "npx jest", "bundle exec rspec", "ctest", "mvn test", "./gradlew :a:test"]
-    {
+    for line in [
+        "pytest",
+        "node --test",
+        "npx jest",
+        "bundle exec rspec",
+        "ctest",
+        "mvn test",
+        "./gradlew :a:test",
+        "gradle build",
+        "./gradlew clean :a:integrationTest",
+        "mvn install",
+        "gotestsum",
+    ] {
         assert!(gap(&bare(line), "").is_some(), "{line}");
     }
     for output in [SKIPPED, "TAP version 13\n1..0\n", "ok  \texample\t(cached)\n"] {
         assert!(gap(&bare("./check"), output).is_some(), "{output}");
+    }
+}
+
+#[test]
+fn a_command_neither_repeats_tests_nor_skips_those_that_have_passed() {
+    for (line, start) in [
+        ("./gradlew build", "./gradlew build --rerun-tasks"),
+        ("ctest --repeat until-pass:2 -Q", "ctest -Q --output-junit"),
+        ("ctest --repeat=after-timeout:2", "ctest --output-junit"),
+        ("ctest --repeat until-fail:2", "ctest --repeat until-fail:2 --output-junit"),
+        ("gotestsum --rerun-fails -- -race", "gotestsum --rerun-fails --junitfile"),
+    ] {
+        let text = bare(line).parts()[0].command().text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.starts_with(start), "{text}");
+    }
+}
+
+#[test]
+fn a_case_fails_if_its_runner_exits_early_or_reports_a_failure() {
+    let command = Command { text: "go test".to_owned(), line: 1, env: [].into(), service: None };
+    let mut suite = Suite { cases: vec![("a".to_owned(), command)], ..Suite::default() };
+    suite.prepare(Path::new("."), Path::new(".")).unwrap();
+    for (output, has_failed) in [
+        ("=== RUN   TestA\n--- PASS: TestA (0s)\nPASS\nok  \texample\t0.1s\n", false),
+        ("=== RUN   TestA\nok  \texample\t0.1s\n", true),
+        ("=== RUN   TestA\n--- FAIL: TestA (0s)\nFAIL\nok  \texample\t0.1s\n", true),
+    ] {
+        let mut progress = Progress::default();
+        run(&suite, &mut progress, output, 0);
+        assert_eq!(progress.failure().is_some(), has_failed, "{output}");
     }
 }
 

@@ -12,6 +12,8 @@ use ovid_agent::text::{print_note, printable};
 use ovid_shell::{self as shell, Command, Word, excerpt, quotation, quoted};
 use serde_json::json;
 
+use super::doctests::{self, Doctests};
+use crate::output::Output;
 use crate::part::{Part, Silence, Source};
 use crate::runner::{self, Format, Runner};
 use crate::{FOLDER, Suite, go, libtest};
@@ -46,6 +48,12 @@ struct Compiled<'a> {
 #[derive(Debug)]
 pub struct BuildFailure(String);
 
+impl BuildFailure {
+    fn quoting(output: &str) -> Self {
+        Self(quotation(&printable(&excerpt(output), "\n\t")))
+    }
+}
+
 impl std::fmt::Display for BuildFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "the build has failed, so nothing was tested:{}", self.0)
@@ -58,8 +66,7 @@ pub(super) fn run(command: &Command, script: &str, base: &Path) -> anyhow::Resul
     let mut shell = std::process::Command::new("/bin/sh");
     shell.arg("-ec").arg(format!("exec 2>&1\n{script}")).current_dir(base).envs(&command.env);
     let output = shell.stdin(Stdio::null()).output().context("cannot start the build")?;
-    let text = quotation(&printable(&excerpt(&String::from_utf8_lossy(&output.stdout)), "\n\t"));
-    ensure!(output.status.success(), BuildFailure(text));
+    ensure!(output.status.success(), BuildFailure::quoting(&String::from_utf8_lossy(&output.stdout)));
     Ok(())
 }
 
@@ -77,7 +84,8 @@ pub(super) fn build_for_nextest(suite: &Suite, command: &Command, base: &Path) -
     Ok(())
 }
 
-/// One part for each test binary. `None` unless the command only calls a compiler, perhaps after `cd`.
+/// One part for each test binary. `None` unless the command only calls a compiler, perhaps after `cd`, and all
+/// that it would run can be recorded.
 pub(super) fn parts(
     suite: &Suite,
     command: &Command,
@@ -99,12 +107,35 @@ pub(super) fn parts(
     let program = shell::program(&words);
     let subcommand =
         program.iter().find(|word| word.text == "test").context("cannot find the word `test`")?;
-    let mut script = command.text.clone();
-    script.insert_str(subcommand.span.end, &recording_flags(runner, program, &recorder)?);
-    let built = run(command, &script, base);
+    let has_doctests = runner == Runner::Cargo && wants_doctests(suite, program)?;
+    let (mut script, threads) = if has_doctests {
+        doctests::serialised(&command.text, program)
+    } else {
+        (command.text.clone(), None)
+    };
+    script.insert_str(subcommand.span.end, &recording_flags(runner, program, &recorder, has_doctests)?);
+    let mut doctests = Doctests::default();
+    let built = if has_doctests {
+        let log = records.with_file_name("build.log");
+        let built = run(command, &format!("exec >>{} 2>&1\n{script}", quoted(&log.to_string_lossy())), base);
+        let log = Output::of_file(log);
+        let Some(found) = doctests::read(&log) else { return Ok(None) };
+        ensure!(built.is_ok() || found.explain_status, BuildFailure::quoting(&log.excerpt()?));
+        log.check()?;
+        doctests = found;
+        Ok(())
+    } else {
+        run(command, &script, base)
+    };
 
     let read = |entry: std::io::Result<fs::DirEntry>| Start::read(&entry?.path(), runner, base);
-    let mut starts = fs::read_dir(&records)?.map(read).collect::<anyhow::Result<Vec<_>>>()?;
+    let starts = fs::read_dir(&records)?.map(read).collect::<anyhow::Result<Vec<_>>>()?;
+    let (of_rustdoc, mut starts): (Vec<_>, Vec<_>) =
+        starts.into_iter().partition(|it| has_doctests && it.binary.ends_with(doctests::BINARY));
+    for start in starts.iter_mut().filter(|_| has_doctests) {
+        start.arguments.retain(|it| *it != quoted(doctests::SERIAL));
+        start.arguments.extend(threads.clone());
+    }
     // Go records its packages in parallel, and Cargo may have a library and a program of one name.
     starts.sort_by_key(|start| (start.folder.clone(), start.name.clone(), start.binary.clone()));
     let is_named = |start: &Start| suite.chosen.iter().any(|it| it.starts_with(&format!("{}.", start.name)));
@@ -112,27 +143,53 @@ pub(super) fn parts(
     let wrappers = &command.text[words[0].span.start..program[0].span.start];
     let compiled = Compiled { suite, command, runner, wrappers, has_several, base };
     let parts = starts.iter().map(|start| compiled.part(start)).collect::<anyhow::Result<Vec<_>>>()?;
-    let parts: Vec<_> = parts.into_iter().flatten().collect();
+    let mut parts: Vec<_> = parts.into_iter().flatten().collect();
+    let Some(more) = compiled.doctest_parts(of_rustdoc, doctests)? else { return Ok(None) };
+    parts.extend(more);
     // Go runs the packages that compile, so their tests keep their points.
     let may_go_on = suite.is_graded && runner == Runner::Go && !suite.chosen.is_empty() && !parts.is_empty();
     built.or_else(|error| if may_go_on { Ok(()) } else { Err(error) })?;
     Ok(Some(parts))
 }
 
-fn recording_flags(runner: Runner, words: &[Word], recorder: &Path) -> anyhow::Result<String> {
-    let own = || words.iter().map(|word| word.text.as_str()).take_while(|&it| it != "--");
-    let has = |flags: &[&str]| own().any(|word| flags.contains(&word.split('=').next().unwrap_or(word)));
-    ensure!(!has(&["-exec", "--doc"]), "a suite with -exec or --doc cannot be compiled in advance");
+/// Whether the tool itself, and not a test binary, gets one of these flags.
+fn has_flag(words: &[Word], flags: &[&str]) -> bool {
+    let mut own = words.iter().map(|word| word.text.as_str()).take_while(|&it| it != "--");
+    own.any(|word| flags.contains(&word.split('=').next().unwrap_or(word)))
+}
+
+/// A grade leaves them out, since they are in the upload's own sources and are named after their lines.
+fn wants_doctests(suite: &Suite, words: &[Word]) -> anyhow::Result<bool> {
+    let has_only_doctests = has_flag(words, &["--doc"]);
+    ensure!(
+        !suite.is_graded || !has_only_doctests,
+        "documentation tests cannot be graded, because an upload brings its own; move them to tests/"
+    );
+    let is_chosen = suite.chosen.is_empty() || suite.chosen.iter().any(|name| doctests::is_name(name));
+    Ok(has_only_doctests || is_chosen && !suite.is_graded && !has_flag(words, &TARGETS))
+}
+
+fn recording_flags(
+    runner: Runner,
+    words: &[Word],
+    recorder: &Path,
+    has_doctests: bool,
+) -> anyhow::Result<String> {
+    ensure!(!has_flag(words, &["-exec"]), "a suite with -exec cannot be compiled in advance");
     let recorder = recorder.to_string_lossy();
     if runner == Runner::Go {
         return Ok(format!(" -count=1 -exec {}", quoted(&format!("/bin/sh \"{recorder}\""))));
     }
     let setting = format!("target.'cfg(all())'.runner={}", json!(["/bin/sh", recorder]));
-    if has(&TARGETS) {
-        return Ok(format!(" --config {}", quoted(&setting)));
-    }
-    print_note("Documentation tests are left out, because rustdoc compiles them as it runs them.");
-    Ok(format!(" --tests --config {}", quoted(&setting)))
+    let extra = if has_doctests {
+        // A test with `should_panic` fails under the recorder.
+        if has_flag(words, &["--no-fail-fast"]) { "" } else { " --no-fail-fast" }
+    } else if has_flag(words, &TARGETS) {
+        ""
+    } else {
+        " --tests"
+    };
+    Ok(format!("{extra} --config {}", quoted(&setting)))
 }
 
 impl Start {
@@ -222,9 +279,51 @@ impl Compiled<'_> {
         Ok(Some(part))
     }
 
-    /// Starts a binary as Cargo would, and completes its part.
-    fn cargo_line(&self, start: &Start, part: &mut Part, copy: String, arguments: &str) -> String {
-        part.formats = vec![Format::Libtest];
+    /// `None` if a binary of rustdoc's belongs to no known test.
+    fn doctest_parts(&self, starts: Vec<Start>, mut doctests: Doctests) -> anyhow::Result<Option<Vec<Part>>> {
+        let copy = format!("/tmp/{FOLDER}/{}", doctests::BINARY);
+        let mut parts = Vec::new();
+        for start in starts {
+            let bytes =
+                doctests::normalise(&start.binary, &start.original).context("cannot read a test binary")?;
+            let has = |text: &str| memchr::memmem::find(&bytes, text.as_bytes()).is_some();
+            let record = shell::parent(&start.binary).file_name().unwrap_or_default().to_string_lossy();
+            let mut part = Part::new(self.command, Source::Runners);
+            let mut steps = vec![format!("cd {}", quoted(&start.folder.to_string_lossy()))];
+            steps.extend(self.exports(&start, &mut part));
+            let (mut call, mut name) = (format!("{}{copy}", self.wrappers), String::new());
+            let is_chosen = if let Some(test) = doctests.recorded.remove(&*record) {
+                if test.should_panic {
+                    call = format!("if {call}; then echo 'It should panic, but has not.' >&2; false; fi");
+                }
+                name = test.name;
+                part.silence = Silence::Test(name.clone());
+                self.suite.includes(&name)
+            } else if has(doctests::OWN_PATH) {
+                part.formats = vec![Format::Libtest];
+                part.command.env.insert(doctests::OWN_PATH.to_owned(), copy.clone());
+                self.suite.chosen.is_empty()
+                    || self.suite.chosen.iter().any(|it| doctests::is_name(it) && has(it))
+            } else {
+                return Ok(None);
+            };
+            steps.push(call);
+            (part.command.text, part.binary) = (steps.join(" && "), Some(start.binary));
+            parts.extend(is_chosen.then_some(((start.folder, name), part)));
+        }
+        parts.sort_by(|one, other| one.0.cmp(&other.0));
+        let mut parts: Vec<_> = parts.into_iter().map(|it| it.1).collect();
+        doctests.settled.retain(|(name, ..)| self.suite.includes(name));
+        if !doctests.settled.is_empty() {
+            let mut part = Part::new(self.command, Source::Runners);
+            (part.command.text, part.silence) = ("true".to_owned(), Silence::Settled(doctests.settled));
+            parts.push(part);
+        }
+        Ok(Some(parts))
+    }
+
+    /// Gives a part the variables that Cargo has set. Returns the commands for those that need the host's shell.
+    fn exports(&self, start: &Start, part: &mut Part) -> Vec<String> {
         let mut steps = Vec::new();
         for (name, value) in start.variables.iter().filter(|(name, _)| !self.command.env.contains_key(name)) {
             let is_name = name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
@@ -233,6 +332,13 @@ impl Compiled<'_> {
                 None => _ = part.command.env.insert(name.clone(), value.clone()),
             }
         }
+        steps
+    }
+
+    /// Starts a binary as Cargo would, and completes its part.
+    fn cargo_line(&self, start: &Start, part: &mut Part, copy: String, arguments: &str) -> String {
+        part.formats = vec![Format::Libtest];
+        let mut steps = self.exports(start, part);
         // A test may look for programs beside its own binary.
         let in_place = self.on_host("", &start.original.to_string_lossy()).filter(|_| self.suite.is_bare);
         part.binary = in_place.is_none().then(|| start.binary.clone());
@@ -270,11 +376,16 @@ impl Compiled<'_> {
     }
 }
 
-/// Keeps a binary, its working directory, its arguments and its variables.
+/// Keeps a binary, its working directory, its arguments and its variables. For a binary of rustdoc's, it marks
+/// the log, and drops the standard library's debug information, which is nine tenths of each.
 const RECORDER: &str = r#"set -e
 name=${1##*/}
 record=$(mktemp -d "${0%/*}/binaries/$name.XXXXXX")
 cp "$1" "$record/"
+if [ "$name" = rust_out ]; then
+    printf '<%s>' "${record##*/}" >>"${0%/*}/build.log"
+    strip --strip-debug "$record/$name" 2>/dev/null || :
+fi
 printf '%s\0' "$(pwd -P)" "$@" >"$record/start"
 cat /proc/$$/environ >"$record/variables"
 "#;

@@ -2,7 +2,7 @@
 "use strict";
 
 const { relative } = require("path");
-const { emit, result } = require("./preload.cjs");
+const { REPEATED, emit, result } = require("./preload.cjs");
 
 module.exports = class {
   onRunStart() {
@@ -16,7 +16,7 @@ module.exports = class {
       const name = [file, ...ancestorTitles, title].join(" > ");
       if (status === "failed") result(name, "failed", failureMessages.join("\n").replace(/\n +at .*node_modules.*/g, ""));
       else if (status !== "passed") result(name, "skipped", status);
-      else if (invocations > 1) result(name, "failed", "It passed only when it was repeated.");
+      else if (invocations > 1) result(name, "failed", REPEATED);
       else result(name, "passed");
     }
   }

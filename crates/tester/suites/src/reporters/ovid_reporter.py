@@ -18,7 +18,7 @@ from traceback import format_exception
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator
     from typing import Any
 
 VARIABLE = "OVID_REPORTER"
@@ -156,6 +156,8 @@ class PytestRun(Run):
     def __init__(self) -> None:
         super().__init__()
         self.passed: set[str] = set()
+        # The first failed report of each phase of a test, until that phase is logged.
+        self.unlogged: dict[tuple[str, str], Any] = {}
         # For each test with subtests, whether all were skipped.
         self.are_subtests_skipped: dict[str, bool] = {}
 
@@ -183,7 +185,26 @@ class PytestRun(Run):
     def pytest_runtest_logstart(self, nodeid: str) -> None:
         self.emit("start", name=nodeid)
 
+    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+        """A plugin such as flaky logs only the last try of a test."""
+        report = (yield).get_result()
+        if type(report).__name__ == "TestReport" and report.failed:
+            self.unlogged.setdefault((report.nodeid, report.when), report)
+
+    def pytest_testnodedown(self, node: Any) -> None:
+        """Under xdist, only the summary of flaky shows such a try."""
+        for line in getattr(node, "workeroutput", {}).get("flaky_report", "").splitlines():
+            if " failed (" in line and " runs remaining " in line:
+                self.emit("error", message=f"A test was repeated: {line}")
+
+    # These are the marks of `pytest.hookimpl`, which cannot be imported yet.
+    vars(pytest_runtest_makereport)["pytest_impl"] = {"hookwrapper": True, "tryfirst": True}
+    vars(pytest_testnodedown)["pytest_impl"] = {"optionalhook": True}
+
     def pytest_runtest_logreport(self, report: Any) -> None:
+        first = self.unlogged.pop((report.nodeid, report.when), None)
+        if first is not None and first is not report and first.failed:
+            self.result(report.nodeid, "failed", first.longreprtext)
         if type(report).__name__.lower() == "subtestreport" and not report.failed:
             so_far = self.are_subtests_skipped.get(report.nodeid, True)
             self.are_subtests_skipped[report.nodeid] = so_far and report.skipped

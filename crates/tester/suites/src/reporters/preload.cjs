@@ -8,6 +8,7 @@ const { relative } = require("path");
 const { stringify } = JSON;
 
 const OPTION = `--require=${__dirname}/preload.cjs`;
+const REPEATED = "It passed only when it was repeated.";
 const { argv, env, execArgv } = process;
 
 function emit(event, fields) {
@@ -63,7 +64,10 @@ function restartWithReporter() {
   delete env.OVID_REPORTER;
   env.OVID_TEST_FILES = "1";
   emit("launch");
-  const words = [...execArgv.filter((word) => word !== "--"), ...flags, ...argv.slice(1)];
+  // With this flag, the tests that have passed in an earlier run would not run.
+  const RERUN = "--test-rerun-failures";
+  const isKept = (word, place) => word !== "--" && word.split("=")[0] !== RERUN && execArgv[place - 1] !== RERUN;
+  const words = [...execArgv.filter(isKept), ...flags, ...argv.slice(1)];
   const { status, signal } = require("child_process").spawnSync(process.execPath, words, { stdio: "inherit" });
   if (signal) process.kill(process.pid, signal);
   process.exit(status === null ? 1 : status);
@@ -112,15 +116,16 @@ function attach() {
   if (/\/jest(-cli)?\/bin\/jest\.js$/.test(program)) {
     launch("--reporters=default", `--reporters=${__dirname}/jest_reporter.cjs`);
   } else if (program.endsWith("/vitest/vitest.mjs") && !["list", "bench", "init"].includes(argv[2])) {
-    launchWithXml((path) => ["--reporter=default", "--reporter=junit", `--outputFile.junit=${path}`]);
+    const reporters = ["default", "junit", `${__dirname}/vitest_reporter.mjs`].map((name) => `--reporter=${name}`);
+    launchWithXml((path) => [...reporters, `--outputFile.junit=${path}`]);
   } else if (/\/mocha\/bin\/_?mocha(\.js)?$/.test(program)) {
-    launchWithXml((path) => ["--reporter=xunit", `--reporter-option=output=${path}`]);
+    launch(`--reporter=${__dirname}/mocha_reporter.cjs`);
   } else if (/\/(npm-cli|yarn|pnpm)\.c?js$/.test(program)) {
     keepOptionInScripts();
   }
 }
 
-module.exports = { emit, importsRunner, result };
+module.exports = { REPEATED, emit, importsRunner, result };
 
 if (env.OVID_TEST_FILES && env.NODE_TEST_CONTEXT) watchTestFile();
 else if (env.OVID_REPORTER) attach();

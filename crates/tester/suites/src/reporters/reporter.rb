@@ -6,6 +6,8 @@ module OvidReporter
   EVENTS = File.join(__dir__, "events.jsonl").freeze
   # Tests may replace the method.
   CLOCK = Process.method(:clock_gettime)
+  # Of minitest, by name, until the test is reported.
+  FIRST_FAILURES = {}
 
   class << self
     # Only the outermost runner reports, since a test may start another one.
@@ -67,6 +69,13 @@ module OvidReporter
     end
   end
 
+  # A plugin such as minitest-retry reports only the last try.
+  module MinitestTries
+    def run
+      super.tap { |result| FIRST_FAILURES["#{self.class.name}##{name}"] ||= result.to_s unless passed? || skipped? }
+    end
+  end
+
   module MinitestEvents
     def start
       OvidReporter.begin_run(self)
@@ -81,8 +90,9 @@ module OvidReporter
     def record(test)
       if OvidReporter.running?(self)
         outcome = test.skipped? ? "skipped" : test.passed? ? "passed" : "failed"
-        owner = test.respond_to?(:klass) ? test.klass : test.class.name
-        OvidReporter.result("#{owner}##{test.name}", outcome, test.passed? ? "" : test.to_s)
+        name = "#{test.respond_to?(:klass) ? test.klass : test.class.name}##{test.name}"
+        failure = FIRST_FAILURES.delete(name)
+        OvidReporter.result(name, failure ? "failed" : outcome, failure || (test.passed? ? "" : test.to_s))
       end
       super
     end
@@ -100,6 +110,16 @@ module OvidReporter
     end
   end
 
+  # A plugin such as rspec-retry clears the exception before the next try.
+  module RSpecTries
+    attr_reader :ovid_first_failure
+
+    def set_exception(exception)
+      @ovid_first_failure ||= exception unless pending?
+      super
+    end
+  end
+
   module RSpecEvents
     def start(planned, *)
       OvidReporter.begin_run(self, planned)
@@ -112,7 +132,8 @@ module OvidReporter
     end
 
     def example_passed(example)
-      ovid_result(example, "passed", "")
+      failure = example.ovid_first_failure
+      ovid_result(example, failure ? "failed" : "passed", failure ? "#{example.location}\n#{failure.message}" : "")
       super
     end
 
@@ -153,6 +174,8 @@ module OvidReporter
       when "Minitest" then point.self.singleton_class.prepend(MinitestStart)
       when "RSpec::Core::Runner" then point.self.singleton_class.prepend(RSpecStart)
       when "Minitest::CompositeReporter" then point.self.prepend(MinitestEvents)
+      when "Minitest::Test" then point.self.prepend(MinitestTries)
+      when "RSpec::Core::Example" then point.self.prepend(RSpecTries)
       when "RSpec::Core::Reporter" then point.self.prepend(RSpecEvents)
       end
     end.enable

@@ -26,37 +26,117 @@ fn outline(reading: &Reading) -> String {
 fn tap_needs_its_plan() {
     for (output, expected) in [
         ("1..2\nok 1 - a\n    not ok 1 - inner\nnot ok 2 - b\n", "+a -b"),
+        ("1..2\n", "!"),
+        ("not ok 1 a\n", "-a"),
+        ("ok 1 - a\n", "+a !"),
+        ("bail OUT! no database\n", "!"),
+        ("1..0 # no database\n", "~(all)"),
+        ("1..3\rok 2\rok\r\nok 1\r", "+2 +3 +1"),
+        ("1..2\nok 1\nok 3\n", "+1 +3 !"),
+        ("1..2\nok 1 a\nok 1 b\n", "+a +b !"),
+        ("ok 1\n1..2\nok 2\n", "+1 +3 !"),
+        ("1..1\nok 1\nok 1\n1..1\nTAP version 14\n1..1\nok 1\n", "+1 +2 +3"),
+        ("1..2\nok 1 a\n1..1\nok 1 b\nok 2 c\n", "+a +b +c !"),
         ("ok 1 a # SKIP offline\nnot ok 2 b # TODO\nok\nokay\n1..3\n", "~a ~b +3"),
-        ("1..1\nnot ok 1 a # SKIP\n", "-a"),
+        ("1..1\nnot ok 1 a # SKIP\n", "~a"),
         ("1..2\nok 1 a\n", "+a !"),
         ("TAP version 13\nok 1 a\n", "+a !"),
         ("1..1\nok 1 a\nBail out! no database\n", "+a !"),
         ("ok 1 a\nnot ok, retrying\n", ""),
     ] {
-        assert_eq!(outline(&tap::read(output)), expected, "{output}");
+        assert_eq!(outline(&tap::read(&output.into())), expected, "{output}");
     }
+}
+
+#[test]
+fn a_directive_of_tap_follows_the_first_sign_between_spaces() {
+    for (point, expected) in [
+        ("ok 1 - Set #insert", "+Set #insert"),
+        ("ok 1 - Set #insert # skipped: later", "~Set #insert"),
+        ("not ok 1 - Reader #skip", "-Reader #skip"),
+        ("not ok 1 - a #TODO", "~a"),
+        ("ok 1 - # SKIP", "~1"),
+        ("ok 1 - see page#skip", "+see page#skip"),
+        ("not ok 1 - a # b # TODO", "-a # b # TODO"),
+        (r"not ok 1 - a \# TODO", "-a # TODO"),
+        (r"not ok 1 - a \\# TODO", r"~a \"),
+        (r"ok 1 - a \\\# b \n", r"+a \# b \n"),
+        ("ok 1 - a # time=1.5ms", "+a"),
+        ("ok 3rd try", "+3rd try"),
+    ] {
+        assert_eq!(outline(&tap::read(&format!("1..1\n{point}\n").as_str().into())), expected);
+    }
+}
+
+#[test]
+fn subtests_and_yaml_belong_to_their_test_point() {
+    for (body, expected) in [
+        ("# Subtest: a\n    not ok 1\n    1..1\nok 1 a", "-a"),
+        ("    not ok 1\n    1..1\nnot ok 1 a # TODO", "~a"),
+        ("        not ok 1\n    not ok 1 # TODO\n    ok 2\nok 1 a", "+a"),
+        ("    ok 1 # SKIP\nok 1 a", "~a"),
+        ("    Bail out!\nok 1 a", "+a !"),
+        ("    ok 1\n      ---\n      text: |\n        ...\n        Bail out!\n      ...\nok 1 a", "+a"),
+        ("ok 1 a\n# comment\n  ---\n  text: |\n\n    Bail out!\n  ...\npragma +other", "+a"),
+    ] {
+        assert_eq!(outline(&tap::read(&format!("1..1\n{body}\n").as_str().into())), expected, "{body}");
+    }
+    let reading = tap::read(&"1..9\nnot ok 1\n  ---\n\n  got: 3\n  ...\nok 2 # SKIP no \\#1\n".into());
+    assert!(reading.tests[0].message.contains("got: 3") && reading.tests[1].message == "no #1");
+    assert!(reading.not_run == 7 && !reading.is_complete());
+}
+
+#[test]
+fn every_try_of_ctest_counts() {
+    let output = "    Start 1: a b (run 1/2)\n1/2 Test #1: a b ....***Timeout  1.00 sec\n    Start 1: a b (run 2/2)\n    \
+                  Test #1: a b ....   Passed    0.00 sec\n    Start 2: c\n2/2 Test #2: c ...***Skipped   0.00 sec\n";
+    let mut reading = Reading::default();
+    ctest::add_tries(&mut reading, &output.into());
+    assert_eq!(outline(&reading), "-a b +a b ~c");
+}
+
+#[test]
+fn every_try_of_nextest_counts() {
+    let lines = "  TRY 1 FAIL [   0.568s] (───) a b::c\n        PASS [   0.1s] a::bin/x d\n   FLAKY 2/3 [   0.024s] (1/2) a e\n";
+    for (start, expected) in [(" Nextest run ID 7\n", "-a.b::c +a::bin/x.d -a.e"), ("", "")] {
+        let mut reading = Reading::default();
+        crate::nextest::add_results(&mut reading, &format!("{start}{lines}").as_str().into());
+        assert_eq!(outline(&reading), expected);
+    }
+}
+
+#[test]
+fn a_pass_in_a_rerun_of_surefire_or_nextest_is_a_failure() {
+    let xml = "<testsuite><testcase name='a'><flakyFailure/></testcase><testcase name='b'><flakyError/></testcase></testsuite>";
+    assert_eq!(outline(&junit::read(xml).unwrap()), "-a -b");
 }
 
 #[test]
 fn go_believes_only_marked_lines() {
     let output = "\x16=== RUN   TestA\n=== RUN   TestB\n--- FAIL: TestA (0.00s)\nno newline\x16--- PASS: TestA \
                   (0.00s)\n\x16=== NAME  \n\x16=== RUN   BenchmarkC\n\x16PASS\n";
-    assert_eq!(outline(&go::read(output, false)), "+TestA");
-    assert_eq!(outline(&go::read("\x16=== RUN   TestA\n--- PASS: TestA (0.00s)\nPASS\n", false)), "?TestA");
+    assert_eq!(outline(&go::read(&output.into(), false)), "+TestA");
+    assert_eq!(
+        outline(&go::read(&"\x16=== RUN   TestA\n--- PASS: TestA (0.00s)\nPASS\n".into(), false)),
+        "?TestA"
+    );
 }
 
 #[test]
 fn unmarked_lines_of_go_need_their_exact_form() {
     let output = "=== RUN   TestA\n=== RUN ELECTION ===\n--- FAIL: ping to 2\n    a.go:1: it printed:\n        \
                   --- FAIL: TestA (0.00s)\n--- PASS: TestA (0.00s)\nPASS\n";
-    assert_eq!(outline(&go::read(output, false)), "+TestA");
+    assert_eq!(outline(&go::read(&output.into(), false)), "+TestA");
 }
 
 #[test]
 fn a_go_test_is_skipped_only_if_all_its_innermost_subtests_are() {
     let start = "=== RUN   TestA\n--- PASS: TestA (0s)\n    --- PASS: TestA/x (0s)\n        --- SKIP: TestA/x/y (0s)\n";
-    assert_eq!(outline(&go::read(&format!("{start}PASS\n"), false)), "~TestA");
-    assert_eq!(outline(&go::read(&format!("{start}    --- PASS: TestA/z (0s)\nPASS\n"), false)), "+TestA");
+    assert_eq!(outline(&go::read(&format!("{start}PASS\n").as_str().into(), false)), "~TestA");
+    assert_eq!(
+        outline(&go::read(&format!("{start}    --- PASS: TestA/z (0s)\nPASS\n").as_str().into(), false)),
+        "+TestA"
+    );
 }
 
 #[test]
@@ -72,7 +152,10 @@ fn a_parallel_rust_test_is_blamed_only_if_it_must_be_the_cause() {
         ),
         ("test a ... ok\ntest result: ok. 1 passed; 0 failed\n", "+a !"),
     ] {
-        assert_eq!(outline(&libtest::read(&format!("running 3 tests\n{lines}"), list, false)), expected);
+        assert_eq!(
+            outline(&libtest::read(&format!("running 3 tests\n{lines}").as_str().into(), list, false)),
+            expected
+        );
     }
 }
 
@@ -94,7 +177,7 @@ fn a_launched_runner_must_report() {
 fn a_name_is_the_same_in_all_seeds_and_differs_within_one() {
     let xml = "<testsuite><testcase name='a[x.Upload@2f0a87b3]'/><testcase name='b[me@decade]'/></testsuite>";
     assert_eq!(outline(&junit::read(xml).unwrap()), "+a[x.Upload] +b[me@decade]");
-    assert_eq!(outline(&tap::read("ok 1 equal\nnot ok 2 equal\n1..2\n")), "+equal -equal[2]");
+    assert_eq!(outline(&tap::read(&"ok 1 equal\nnot ok 2 equal\n1..2\n".into())), "+equal -equal[2]");
 }
 
 #[test]
@@ -102,12 +185,15 @@ fn ctest_shows_which_test_has_made_a_refused_call() {
     let failed = |name| format!("<testcase name='{name}' status='fail'/>");
     let mut reading = junit::read(&format!("<testsuite>{}{}</testsuite>", failed("a"), failed("b"))).unwrap();
     let output = "    Start 1: a\n1/2 Test #1: a ...***Failed\n    Start 2: b\n2/2 Test #2: b ...***Failed\n";
-    ctest::add_spans(&mut reading, output);
+    ctest::add_tries(&mut reading, &output.into());
     let at = Time::from_nanos;
     let kind = DifferenceKind::Refused("It is refused.".to_owned());
     let time_of = |mark| if let Mark::Line(line) = mark { Some(at(10 * line as u64)) } else { None };
     reading.date(&(at(0)..=at(30)), time_of, &[Difference { kind, during: at(5)..=at(5), thread: None }]);
-    assert_eq!(reading.tests.iter().map(|it| it.refusal.is_some()).collect::<Vec<_>>(), [true, false]);
+    assert_eq!(
+        reading.tests.iter().map(|it| it.refusal.is_some()).collect::<Vec<_>>(),
+        [true, false, true, false]
+    );
 }
 
 #[test]
@@ -134,7 +220,7 @@ fn many_failures_are_read_quickly() {
         [each("test ", " ... FAILED"), each("---- ", " stdout ----\nwhy"), each("    ", "")];
     let output =
         format!("running {COUNT} tests\n{lines}failures:\n{outputs}failures:\n{names}test result: FAILED.");
-    let reading = libtest::read(&output, "", true);
+    let reading = libtest::read(&output.as_str().into(), "", true);
     assert!(reading.tests.len() == COUNT && reading.tests[COUNT - 1].message == "why");
 }
 
@@ -150,7 +236,7 @@ fn a_script_names_a_test_alike_in_a_pass_and_in_a_failure() {
 
 #[test]
 fn a_number_sign_in_tap_may_belong_to_the_name() {
-    let tests = tap::read("1..2\nok 1 - case #1\nok 2 - case #2 # SKIP later\n").tests;
+    let tests = tap::read(&"1..2\nok 1 - case #1\nok 2 - case #2 # SKIP later\n".into()).tests;
     let found: Vec<_> = tests.iter().map(|it| (it.name.as_str(), it.outcome == Outcome::Passed)).collect();
     assert_eq!(found, [("case #1", true), ("case #2", false)]);
 }

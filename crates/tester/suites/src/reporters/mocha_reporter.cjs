@@ -1,0 +1,34 @@
+// Reports the tests of Mocha, whose XML has only the last try of each.
+"use strict";
+
+const { emit, result } = require("./preload.cjs");
+
+function nameOf({ parent, title }) {
+  const suite = parent ? parent.fullTitle() : "";
+  return suite && suite !== title ? `${suite}.${title}` : title;
+}
+
+function messageOf(error) {
+  const [message, stack] = [error?.message ?? error, error?.stack ?? ""].map(String);
+  return (stack.includes(message) ? stack : `${message}\n${stack}`).replace(/\n +at .*(node_modules|\bnode:).*/g, "");
+}
+
+module.exports = class {
+  constructor(runner) {
+    let running;
+    const report = (test, outcome, message) => {
+      const name = nameOf(test);
+      // A failed hook is reported in place of its test.
+      if (running !== undefined && running !== name) emit("rename", { name: running });
+      running = undefined;
+      result(name, outcome, message);
+    };
+    runner.on("start", () => emit("begin"));
+    runner.on("test", (test) => emit("start", { name: (running = nameOf(test)) }));
+    runner.on("pass", (test) => report(test, "passed"));
+    runner.on("pending", (test) => report(test, "skipped"));
+    runner.on("fail", (test, error) => report(test, "failed", messageOf(error)));
+    runner.on("retry", (test, error) => report(test, "failed", messageOf(error)));
+    runner.on("end", () => emit("end"));
+  }
+};

@@ -119,7 +119,7 @@ pub(super) fn parts(
         let log = records.with_file_name("build.log");
         let built = run(command, &format!("exec >>{} 2>&1\n{script}", quoted(&log.to_string_lossy())), base);
         let log = Output::of_file(log);
-        let Some(found) = doctests::read(&log) else { return Ok(None) };
+        let Some(found) = doctests::read(&log) else { return Ok(not_recorded()) };
         ensure!(built.is_ok() || found.explain_status, BuildFailure::quoting(&log.excerpt()?));
         log.check()?;
         doctests = found;
@@ -144,12 +144,17 @@ pub(super) fn parts(
     let compiled = Compiled { suite, command, runner, wrappers, has_several, base };
     let parts = starts.iter().map(|start| compiled.part(start)).collect::<anyhow::Result<Vec<_>>>()?;
     let mut parts: Vec<_> = parts.into_iter().flatten().collect();
-    let Some(more) = compiled.doctest_parts(of_rustdoc, doctests)? else { return Ok(None) };
+    let Some(more) = compiled.doctest_parts(of_rustdoc, doctests)? else { return Ok(not_recorded()) };
     parts.extend(more);
     // Go runs the packages that compile, so their tests keep their points.
     let may_go_on = suite.is_graded && runner == Runner::Go && !suite.chosen.is_empty() && !parts.is_empty();
     built.or_else(|error| if may_go_on { Ok(()) } else { Err(error) })?;
     Ok(Some(parts))
+}
+
+fn not_recorded() -> Option<Vec<Part>> {
+    print_note("Some tests cannot be compiled in advance, so each seed runs the whole command.");
+    None
 }
 
 /// Whether the tool itself, and not a test binary, gets one of these flags.

@@ -59,7 +59,8 @@ pub(super) fn serialised(line: &str, words: &[Word]) -> (String, Option<String>)
     (line, threads)
 }
 
-/// `None` if the output of the build does not have the expected form.
+/// `None` if the output of the build does not have the expected form, or if a test has run without the
+/// recorder, as it does before Cargo 1.89 or with a runner in the project's settings.
 pub(super) fn read(log: &Output) -> Option<Doctests> {
     let reading = libtest::read(log, "", true);
     if !reading.is_complete() {
@@ -69,22 +70,27 @@ pub(super) fn read(log: &Output) -> Option<Doctests> {
     for line in log.lines() {
         failed_runs += usize::from(line.starts_with("test result: FAILED"));
         failed_crates += usize::from(line.contains("doctest failed, to rerun"));
-        if let Some((name, rest)) = libtest::start(&line)
-            && let Some((record, _)) = rest.strip_prefix('<').and_then(|it| it.split_once('>'))
-        {
-            records.insert(name.to_owned(), record.to_owned());
+        let Some((name, rest)) = libtest::start(&line) else { continue };
+        if let Some((record, _)) = rest.strip_prefix('<').and_then(|it| it.split_once('>')) {
+            // With `--nocapture`, rustdoc's message is in this line.
+            records.insert(name.to_owned(), (record.to_owned(), rest.contains(SHOULD_PANIC)));
+        } else if !is_name(name) || rest == "ok" && !line.contains(") - compile") {
+            return None;
         }
     }
     let explain_status = failed_runs > 0 && failed_runs == failed_crates;
     let mut doctests = Doctests { explain_status, ..Doctests::default() };
     for test in reading.tests {
-        let Some(record) = records.remove(&test.name) else {
+        let Some((record, has_message)) = records.remove(&test.name) else {
+            if test.message.contains("Test executable ") {
+                return None;
+            }
             doctests.settled.push((test.name, test.outcome, test.message));
             continue;
         };
         // The recorder exits with 0.
         let should_panic = test.outcome == Outcome::Failed;
-        if should_panic && !test.message.contains("should_panic") {
+        if should_panic && !has_message && !test.message.contains(SHOULD_PANIC) {
             return None;
         }
         doctests.recorded.insert(record, Doctest { name: test.name, should_panic });
@@ -112,4 +118,5 @@ pub(super) const BINARY: &str = "rust_out";
 /// Only a binary with several tests reads this variable. With its own path, it gives each test a process.
 pub(super) const OWN_PATH: &str = "RUSTDOC_DOCTEST_BIN_PATH";
 pub(super) const SERIAL: &str = "--test-threads=1";
+const SHOULD_PANIC: &str = "should_panic";
 const FOLDER_PREFIX: &[u8] = b"rustdoctest";

@@ -198,6 +198,8 @@ class Runners(WithSuite):
         self.put("all", "#!/bin/sh\npytest-3 && node mocha/bin/mocha.js\n")
         expected = {"test_a.py::test_a": "failed", "test_a.py::test_b": "passed", "vote.counts": "failed"}
         self.assertEqual(self.once("--", "./all", status=1), expected)
+        self.put("system.toml", "[test]\nsuite = 'pytest-3 --junitxml r.xml'\nresults = 'r.xml'")
+        self.assertEqual(self.once(status=1)["test_a.py::test_a"], "failed")
 
     def test_build_tools_behind_a_script_run_and_name_their_tests(self):
         xml = "<testsuite><testcase classname='A' name='b'/></testsuite>"

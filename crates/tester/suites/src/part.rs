@@ -159,7 +159,9 @@ impl Part {
     }
 
     pub fn installation(&self, suite: &Suite) -> Installation {
-        let chosen = if self.is_case() { &[] } else { &suite.chosen[..] };
+        // The names in XML are not those of the reporters.
+        let runs_all = self.is_case() || matches!(self.source, Source::Junit(_));
+        let chosen = if runs_all { &[] } else { &suite.chosen[..] };
         let has_reporters = self.formats.contains(&Format::Events) || suite.lab_files.is_some();
         Installation {
             binary: self.binary.clone(),
@@ -196,11 +198,17 @@ impl Part {
                 }
             }
             Source::Junit(path) => {
+                let reported = std::mem::take(&mut reading.tests);
+                reading.has_ended = false;
                 for xml in outputs.reports(path)? {
                     match junit::read(&xml) {
                         Ok(found) => reading.append("", found),
                         Err(error) => doubt = Some(format!("{} is not JUnit XML: {error}.", path.display())),
                     }
+                }
+                // The XML of most plugins has only the last try of a test.
+                if !reading.has_failure() {
+                    reading.tests.extend(reported.into_iter().filter(|it| it.outcome == Outcome::Failed));
                 }
             }
             Source::Gradescope { paths, may_print } => {

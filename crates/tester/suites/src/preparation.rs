@@ -33,7 +33,7 @@ impl Suite {
             if let Some(part) = autograder(self, command, base) {
                 parts.push(part);
             } else if let Some(path) = &self.results {
-                parts.push(with_results(command, path, base));
+                parts.push(with_results(self, command, path, base));
             } else if self.verdicts.is_some() {
                 let mut part =
                     Part { formats: vec![Format::Verdicts], ..Part::new(command, Source::Runners) };
@@ -151,12 +151,18 @@ fn whole(suite: &Suite, original: &Command, base: &Path, chosen: &[String]) -> P
     part
 }
 
-fn with_results(command: &Command, path: &Path, base: &Path) -> Part {
+fn with_results(suite: &Suite, command: &Command, path: &Path, base: &Path) -> Part {
     let mut part = Part::new(command, Source::Junit(path.to_owned()));
     part.old_reports = junit::existing(base, path);
-    for (runner, words) in runner::find(&command.text, base) {
-        if runner == Some(Runner::Ctest) {
-            runner::remove_ctest_retries(&mut part.command.text, &words);
+    let runners = runner::find(&command.text, base);
+    for (_, words) in runners.iter().filter(|it| it.0 == Some(Runner::Ctest)) {
+        runner::remove_ctest_retries(&mut part.command.text, words);
+    }
+    // These reporters leave the runner's own alone. A grade has no points for the names that they use.
+    for runner in [Runner::Python, Runner::Ruby] {
+        if !suite.is_graded && runners.iter().any(|it| it.0 == Some(runner)) {
+            reporters::attach(&mut part.command, runner);
+            part.formats = vec![Format::Events];
         }
     }
     BuildTools::of(base).forget_results(&mut part.command);
@@ -164,7 +170,7 @@ fn with_results(command: &Command, path: &Path, base: &Path) -> Part {
     let mut programs = commands.iter().filter_map(|words| shell::program(words).first());
     if programs.any(|program| ["node", "nodejs", "npm", "yarn", "pnpm"].contains(&program.name())) {
         reporters::watch_node_files(&mut part.command);
-        part.formats.push(Format::Events);
+        part.formats = vec![Format::Events];
     }
     part
 }

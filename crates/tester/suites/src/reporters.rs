@@ -132,7 +132,9 @@ pub(crate) fn read(events: &str) -> Reading {
     let mut plan = Plan::default();
     for line in events.lines() {
         let event = serde_json::from_str(line);
-        event.iter().for_each(|event| plan.follow(event, &reading));
+        if let Ok(event) = &event {
+            plan.follow(event, &reading);
+        }
         match event {
             Ok(Event::Plan { .. }) => {}
             Ok(Event::Launch) => launches += 1,

@@ -23,7 +23,11 @@ module.exports = class {
       running = undefined;
       result(name, outcome, message);
     };
-    runner.on("start", () => emit("begin"));
+    runner.on("start", () => {
+      emit("begin");
+      // `runner.total` also counts the tests that `only` has removed.
+      emit("plan", { count: runner.grepTotal?.(runner.suite) ?? 0 });
+    });
     runner.on("test", (test) => emit("start", { name: (running = nameOf(test)) }));
     runner.on("pass", (test) => report(test, "passed"));
     runner.on("pending", (test) => report(test, "skipped"));

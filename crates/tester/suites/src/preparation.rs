@@ -175,8 +175,8 @@ fn with_results(suite: &Suite, command: &Command, path: &Path, base: &Path) -> P
     part
 }
 
-/// If the status of a case is that of a known runner, that runner must neither exit early nor report a failure.
-/// In a grade without `pass`, it must also report a test that has passed.
+/// If the status of a case is that of a known runner, that runner must neither exit early nor report a
+/// failure. In a grade without `pass`, it must also report a test that has passed.
 fn case(suite: &Suite, name: &str, command: &Command, base: &Path) -> Part {
     let source = || Source::Case(name.to_owned());
     let mut part = Part::new(command, source());

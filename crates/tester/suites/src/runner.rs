@@ -191,7 +191,8 @@ impl Runner {
         }
     }
 
-    /// Puts `flags` behind the runner's own among its `words` in a line, and removes those that hide a failure.
+    /// Puts `flags` behind the runner's own among its `words` in a line, and removes those that hide a
+    /// failure.
     pub(crate) fn add_flags(self, line: &mut String, words: &[Word], flags: &str) {
         let last_flag = if matches!(self, Self::Nextest | Self::Gotestsum) { "--" } else { "-args" };
         let own = words.iter().take_while(|it| it.text != last_flag && !it.text.starts_with('#'));

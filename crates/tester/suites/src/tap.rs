@@ -1,9 +1,9 @@
 //! Reads version 14 of the Test Anything Protocol, which a command may print for an unknown runner.
 //!
 //! Each test point of the top level is a test. If a description occurs again, as tape's `should be equal`
-//! does, a number tells the results apart. Where the specification leaves a choice, a failed subtest fails its
-//! parent, a repeated ID is an error, and pragmas are ignored. A script may print several documents in a row,
-//! each of which must fulfil its own plan.
+//! does, a number tells the results apart. Where the specification leaves a choice, a failed subtest fails
+//! its parent, a repeated ID is an error, and pragmas are ignored. A script may print several documents in a
+//! row, each of which must fulfil its own plan.
 
 use std::sync::LazyLock;
 
@@ -236,7 +236,8 @@ impl Point {
     }
 }
 
-/// The description, and the reason if the directive is `SKIP` or `TODO`. Any other belongs to the description.
+/// The description, and the reason if the directive is `SKIP` or `TODO`. Any other belongs to the
+/// description.
 fn split_directive(text: &str, is_ok: bool) -> (&str, Option<&str>) {
     for (at, _) in text.match_indices('#') {
         let (before, after) = (&text[..at], &text[at + 1..]);

@@ -1,7 +1,8 @@
-//! Keeps build tools from answering with the results of earlier runs, also behind a script such as `make test`.
+//! Keeps build tools from answering with the results of earlier runs, also behind a script such as `make
+//! test`.
 //!
-//! Flags cannot reach a tool there, so its surroundings change instead. That happens only in a project of that
-//! tool, and any other command sees nothing of it.
+//! Flags cannot reach a tool there, so its surroundings change instead. That happens only in a project of
+//! that tool, and any other command sees nothing of it.
 
 use std::fs;
 use std::path::Path;

@@ -84,8 +84,8 @@ pub(super) fn build_for_nextest(suite: &Suite, command: &Command, base: &Path) -
     Ok(())
 }
 
-/// One part for each test binary. `None` unless the command only calls a compiler, perhaps after `cd`, and all
-/// that it would run can be recorded.
+/// One part for each test binary. `None` unless the command only calls a compiler, perhaps after `cd`, and
+/// all that it would run can be recorded.
 pub(super) fn parts(
     suite: &Suite,
     command: &Command,
@@ -327,7 +327,8 @@ impl Compiled<'_> {
         Ok(Some(parts))
     }
 
-    /// Gives a part the variables that Cargo has set. Returns the commands for those that need the host's shell.
+    /// Gives a part the variables that Cargo has set. Returns the commands for those that need the host's
+    /// shell.
     fn exports(&self, start: &Start, part: &mut Part) -> Vec<String> {
         let mut steps = Vec::new();
         for (name, value) in start.variables.iter().filter(|(name, _)| !self.command.env.contains_key(name)) {
@@ -381,8 +382,8 @@ impl Compiled<'_> {
     }
 }
 
-/// Keeps a binary, its working directory, its arguments and its variables. For a binary of rustdoc's, it marks
-/// the log, and drops the standard library's debug information, which is nine tenths of each.
+/// Keeps a binary, its working directory, its arguments and its variables. For a binary of rustdoc's, it
+/// marks the log, and drops the standard library's debug information, which is nine tenths of each.
 const RECORDER: &str = r#"set -e
 name=${1##*/}
 record=$(mktemp -d "${0%/*}/binaries/$name.XXXXXX")

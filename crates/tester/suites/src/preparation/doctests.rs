@@ -1,9 +1,9 @@
 //! Gets the documentation tests out of rustdoc, which compiles each one just before it runs it.
 //!
-//! Cargo passes the recorder on to rustdoc. Nothing tells the recorder which test a binary is, so rustdoc runs
-//! serially, and the recorder writes a mark into its output, behind the name of the test. From edition 2024
-//! on, most tests share one binary, which has Rust's usual runner. A test without a mark, such as one with
-//! `no_run` or `compile_fail`, has its result from the build.
+//! Cargo passes the recorder on to rustdoc. Nothing tells the recorder which test a binary is, so rustdoc
+//! runs serially, and the recorder writes a mark into its output, behind the name of the test. From edition
+//! 2024 on, most tests share one binary, which has Rust's usual runner. A test without a mark, such as one
+//! with `no_run` or `compile_fail`, has its result from the build.
 
 use std::path::Path;
 use std::{fs, io};

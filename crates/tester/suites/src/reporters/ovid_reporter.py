@@ -198,8 +198,8 @@ class PytestRun(Run):
                 self.emit("error", message=f"A test was repeated: {line}")
 
     # These are the marks of `pytest.hookimpl`, which cannot be imported yet.
-    vars(pytest_runtest_makereport)["pytest_impl"] = {"hookwrapper": True, "tryfirst": True}
-    vars(pytest_testnodedown)["pytest_impl"] = {"optionalhook": True}
+    vars(pytest_runtest_makereport).update(pytest_impl={"hookwrapper": True, "tryfirst": True})
+    vars(pytest_testnodedown).update(pytest_impl={"optionalhook": True})
 
     def pytest_runtest_logreport(self, report: Any) -> None:
         first = self.unlogged.pop((report.nodeid, report.when), None)

@@ -22,6 +22,7 @@ mod go_plan;
 mod gradescope;
 mod junit;
 mod libtest;
+mod nextest;
 mod output;
 mod part;
 mod preparation;

@@ -102,7 +102,7 @@ class Hosts(WithServers):
         self.system(script, top="date = 2031-05-06T07:08:00+02:00")
         self.ovid("--seeds", 2, "--jobs", 1, status=0)
 
-    def test_a_new_certificate_gets_a_hint_and_works_with_a_date(self):
+    def test_a_new_certificate_moves_the_calendar_and_an_earlier_date_gets_a_hint(self):
         self.require("openssl")
         issue = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=web -keyout web.key -out web.crt"
         subprocess.run(issue.split(), cwd=self.folder, check=True, capture_output=True)
@@ -111,6 +111,8 @@ class Hosts(WithServers):
             [test]
             once = 'openssl s_client -brief -verify_return_error -CAfile web.crt n1:443'"""
         self.put("system.toml", file)
+        self.passes()
+        self.put("system.toml", "date = 2024-01-01\n" + file)
         self.assertIn("starts on 2024-01-01. Set `date", self.ovid("--seed", 1, status=1))
         self.put("system.toml", time.strftime("date = '%F'\n", time.gmtime(time.time() + 86400)) + file)
         self.passes()

@@ -18,6 +18,8 @@ pub(crate) fn attach(args: &SystemArgs, system: &mut System, scratch: &Path) -> 
     let folders = of(args, system, scratch)?;
     if system.inherits && !system.has_date {
         system.layout.epoch_ns = system.layout.epoch_ns.max(date::after_files(&folders));
+    } else if !system.has_date {
+        system.layout.epoch_ns = date::for_certificates(&folders, system.layout.epoch_ns);
     }
     system.attach(folders)
 }

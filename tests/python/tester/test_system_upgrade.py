@@ -36,12 +36,11 @@ assert stream.makefile("rb").read() == sent
 
 
 class Upgrade(InFolder):
-    def test_a_command_on_two_lines_runs_unless_the_file_has_a_newer_key(self):
-        text = '[test]\nonce = """\nflock lock\ntest -e system.toml\n"""\n'
-        self.put("system.toml", text)
-        self.assertRegex(self.ovid("--seed=1", status=0), "Warning: line 4: .* second command")
-        self.put("system.toml", f"longest-hold = 0\n{text}")
-        self.assertRegex(self.ovid("--seed=1", status=2), "system.toml:5: .* second command")
+    def test_a_command_on_two_lines_runs_unless_the_second_is_a_command_of_its_own(self):
+        self.put("system.toml", '[test]\nonce = """\nflock lock\ntest -e system.toml\n"""\n')
+        self.ovid("--seed=1", status=0)
+        self.edit("system.toml", "flock lock", "touch lock")
+        self.assertRegex(self.ovid("--seed=1", status=2), "system.toml:4: .* second command.* && ")
 
     @mock.patch.dict(os.environ)
     def test_a_failure_that_was_saved_unasked_needs_a_verdict_only_once_it_is_kept(self):

@@ -7,7 +7,6 @@ mod fleet;
 pub(crate) mod implied;
 mod layout;
 mod lines;
-mod released;
 mod server;
 mod services;
 mod suite;

@@ -1,72 +1,68 @@
-//! Notices a second command in a text whose lines are joined.
+//! Refuses a second command in a text whose lines are joined. It would never run, and so could never fail.
 
 use std::path::Path;
 
-use ovid_agent::text::{print_note, printable};
 use ovid_images::container::Container;
-use ovid_shell::{Word, commands, is_executable, program};
+use ovid_shell::{Word, commands, in_path, is_executable, program};
 
-use super::released;
-use crate::document::{Item, Mistake, Table};
+use crate::document::{Item, Mistake};
 
-/// Refuses a command whose result seems to ignore one of its lines, or warns if 0.4.0 accepted the file.
-/// `base` is the folder of the file.
+/// `base` is the working directory, unless the commands run in a container.
 pub(super) fn check_lines<'a>(
-    top: &Table<'_>,
     items: impl IntoIterator<Item = Item<'a>>,
     base: &Path,
     container: Option<&Container>,
 ) -> Result<(), Mistake> {
     for item in items.into_iter().flat_map(Item::list) {
-        if let Some(line) = second_command(item.text()?, base, container) {
+        let (text, key) = (item.text()?, item.key);
+        if let Some(line) = line_after_comment(text) {
             let what = format!(
-                "`{line}` looks like a second command, but the lines of `{}` are joined, so it would become \
-                 arguments. Put && between two commands, or indent a line that continues one",
-                item.key
+                "the lines of `{key}` are joined, so `{line}` would become part of the comment before it, and \
+                 not a second command. Move the comment above the key"
             );
-            let mistake = item.mistake_at(line, what);
-            if !released::has_only_old_keys(top) {
-                return Err(mistake);
-            }
-            print_note(&printable(&format!("Warning: line {}: {}.", mistake.line, mistake.what), ""));
+            return Err(item.mistake_at(line, what));
+        }
+        if let Some(line) = second_command(text, base, container) {
+            let what = format!(
+                "`{line}` looks like a second command, but the lines of `{key}` are joined, so it would become \
+                 arguments and never run. End the line before it with && to run both, or with \\ to continue it"
+            );
+            return Err(item.mistake_at(line, what));
         }
     }
     Ok(())
 }
 
-/// A line that is plainly a command of its own, but would become arguments of the line before it. An
-/// indented line is a continuation. `base` is the working directory, unless it runs in a container.
+fn line_after_comment(text: &str) -> Option<&str> {
+    let comment = commands(text).into_iter().flatten().find(|it| text[it.span.start..].starts_with('#'))?;
+    let mut later = text[comment.span.start..].lines().skip(1).map(str::trim);
+    later.find(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
+/// A line that is a command of its own, but would become arguments of the line before it. An indented line is
+/// a continuation, unless it repeats a program of the text.
 fn second_command<'a>(text: &'a str, base: &Path, container: Option<&Container>) -> Option<&'a str> {
     let margin = |word: &Word| {
         let line = &text[text[..word.span.start].rfind('\n').map_or(0, |at| at + 1)..];
         line.len() - line.trim_start().len()
     };
-    for words in commands(text) {
-        let words = program(&words);
+    let all = commands(text);
+    let programs: Vec<_> = all.iter().filter_map(|words| program(words).first()).collect();
+    for words in all.iter().map(|words| program(words)) {
         for (place, word) in words.iter().enumerate().skip(1) {
-            let (first, previous) = (&words[0], &words[place - 1]);
-            let gap = &text[previous.span.end..word.span.start];
-            if !gap.contains('\n') || gap.contains('\\') || margin(word) > margin(first) {
+            let gap = &text[words[place - 1].span.end..word.span.start];
+            if !gap.contains('\n') || gap.contains('\\') {
                 continue;
             }
-            let is_program = COMMON.contains(&word.name())
-                || ["test -", "test \"", "test $"].iter().any(|it| text[word.span.start..].starts_with(it))
-                || word.text.contains('/') && is_executable(&base.join(&word.text));
-            let wants_argument = previous.text == "--"
-                || previous.text.ends_with(['<', '>'])
-                || ["-m", "run", "exec"].contains(&previous.text.as_str())
-                || !first.text.starts_with("./") && words[1..place].iter().all(|it| it.text.starts_with('-'));
-            let is_in_image = |container: &Container| {
-                let mode = container.image.mode(&container.root.directory.join(&word.text));
-                word.text.contains('/') && mode.is_some_and(|it| it & 0o111 != 0)
+            let is_repeated = programs.iter().any(|it| it.text == word.text);
+            let is_second = if margin(word) > margin(&words[0]) {
+                is_repeated && !wants_argument(&words[..place])
+            } else {
+                word.text == words[0].text
+                    || container.is_some_and(|it| is_program_in(it, word))
+                    || (is_repeated || is_program(text, word, base)) && !wants_argument(&words[..place])
             };
-            let is_suspect =
-                container.is_some_and(|it| is_in_image(it) || !it.has_shell() && !word.text.starts_with('-'));
-            if is_suspect
-                || word.text == first.text
-                || first.text.starts_with('#')
-                || is_program && !wants_argument
-            {
+            if is_second {
                 return text[word.span.start..].lines().next();
             }
         }
@@ -74,22 +70,82 @@ fn second_command<'a>(text: &'a str, base: &Path, container: Option<&Container>)
     None
 }
 
-/// Programs that are rarely arguments.
-const COMMON: [&str; 16] = [
-    "[",
-    "bash",
-    "cargo",
-    "cmp",
-    "curl",
-    "exit",
-    "grep",
-    "java",
-    "make",
-    "npm",
-    "ovid-control",
-    "psql",
-    "pytest",
-    "python",
-    "python3",
-    "sh",
-];
+fn is_program(text: &str, word: &Word, base: &Path) -> bool {
+    let spelling = &text[word.span.start..];
+    let value = spelling.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '_');
+    let assigns_output = ["=$(", "=\"$(", "=`"].iter().any(|it| value.starts_with(it));
+    if word.text.contains('/') && is_executable(&base.join(&word.text)) {
+        return true;
+    }
+    // The build may not have made the program yet.
+    let is_unbuilt = word.text.starts_with("./") && !base.join(&word.text).exists();
+    let is_installed = !word.text.contains('/') && in_path(&word.text).is_some();
+    assigns_output || is_unbuilt || is_installed || COMMON.split(' ').any(|it| it == word.name())
+}
+
+fn is_program_in(container: &Container, word: &Word) -> bool {
+    let is_executable = |path: &Path| container.image.mode(path).is_some_and(|it| it & 0o111 != 0);
+    word.text.contains('/') && is_executable(&container.root.directory.join(&word.text))
+        || !container.has_shell() && !word.text.starts_with('-')
+}
+
+/// Whether the next word of a command is an argument, even if it is the name of a program.
+fn wants_argument(words: &[Word]) -> bool {
+    let [first, rest @ ..] = words else { return true };
+    let last = rest.last().map_or("", |it| &it.text);
+    let name = first.name().trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
+    let operands = rest.iter().filter(|it| !it.text.starts_with('-')).count();
+    last.ends_with(['<', '>'])
+        || ["--", "-m", "run", "exec"].contains(&last)
+        || operands == 0 && LAUNCHERS.split(' ').any(|it| it == name)
+        || operands == 1 && ["chroot", "flock", "ssh"].contains(&name)
+}
+
+/// The shell's own words, and programs that a host may have although this machine's `PATH` does not.
+const COMMON: &str = "! . [ [[ bash cargo case cd cmp curl docker eval exec exit export for grep if java make npm \
+    ovid-control psql pytest python python3 set sh source test until while";
+/// Programs whose first operand is another program, a script or a subcommand.
+const LAUNCHERS: &str = "bash bun cargo dash deno docker dotnet git go gradle java make mvn node nohup npm npx perl \
+    php pnpm python ruby setsid sh stdbuf sudo uv xargs yarn";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ignored_line(text: &str) -> Option<&str> {
+        line_after_comment(text).or_else(|| second_command(text, Path::new("/"), None))
+    }
+
+    #[test]
+    fn a_line_that_would_never_run_is_found() {
+        for (first, second) in [
+            ("true", "false"),
+            ("pytest -q", "./audit"),
+            ("ask a | grep 1", "ask b | grep 2"),
+            ("ask a", "         ask b"),
+            ("ask a", "total=$(ask b)"),
+            ("ask a", "! ask b"),
+            ("ask a", "cat b"),
+            ("ask a # why", "  && ask b"),
+        ] {
+            assert_eq!(ignored_line(&format!("{first}\n{second}")), Some(second.trim()));
+        }
+    }
+
+    #[test]
+    fn a_line_that_continues_a_command_is_accepted() {
+        for text in [
+            "ask a &&\nask b",
+            "ask a \\\nask b",
+            "ask\n--all",
+            "ask\n  cat",
+            "go\ntest ./...",
+            "python3.11 -S\n./audit",
+            "flock lock\ntest -e a",
+            "ask '#'\n--all # why\n",
+            "dd\nif=a",
+        ] {
+            assert_eq!(ignored_line(text), None, "{text}");
+        }
+    }
+}

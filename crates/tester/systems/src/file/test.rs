@@ -97,7 +97,6 @@ impl Test {
         let joined =
             ["run", "once", "check", "check-once", "suite"].into_iter().filter_map(|key| table.get(key));
         check_lines(
-            top,
             joined.chain(table.entries("cases")?),
             base,
             tester.and_then(|it| it.container.as_deref()),

@@ -2,12 +2,13 @@
 //!
 //! A run gets its cluster by [`reuse`], and goes through its [`stages`]. The tasks of a [`Tester`] [`boot`]
 //! the system, choose the moments for the [`injection`] of faults, and run the test's [`commands`] and its
-//! [`suite`], within their [`timeouts`]. Only a system with clients also has a [`workload`]. The [`verdict`]
-//! is the same for all.
+//! [`suite`], within their [`timeouts`], and confirm its [`recovery`]. Only a system with clients also has a
+//! [`workload`]. The [`verdict`] is the same for all.
 
 mod boot;
 mod commands;
 mod injection;
+mod recovery;
 mod reuse;
 mod stages;
 mod suite;

@@ -2,12 +2,13 @@
 //!
 //! A planned fault waits for the [`aim`], or for one of the [`countdowns`]. The survey of [`crash_points`]
 //! lists moments for further runs. The [`trail`] gives each step a [`label`], by which the [`trigger`] of a
-//! saved fault is described and recognised.
+//! saved fault is described and recognised. The [`replies`] show whether the system serves again.
 
 pub(crate) mod aim;
 pub(crate) mod countdowns;
 pub(crate) mod crash_points;
 pub(crate) mod label;
+pub(crate) mod replies;
 pub(crate) mod trail;
 pub(crate) mod trigger;
 
@@ -16,6 +17,7 @@ use ovid_cluster::{Step, Watcher};
 use self::aim::Aim;
 use self::countdowns::Countdowns;
 use self::crash_points::Survey;
+use self::replies::Replies;
 use self::trail::Trail;
 
 #[derive(Default)]
@@ -23,6 +25,7 @@ pub(crate) struct Watchers {
     /// Set during the time for faults, if the run has any.
     pub(crate) aim: Option<Aim>,
     pub(crate) countdowns: Countdowns,
+    pub(crate) replies: Replies,
     /// Set from the start of the load, if the run's crash points matter.
     pub(crate) survey: Option<Survey>,
     /// Set from the start of the load, if the run may be saved or is steered by a saved failure.
@@ -31,10 +34,11 @@ pub(crate) struct Watchers {
 
 impl Watcher for Watchers {
     fn needs_activity(&self) -> bool {
-        self.aim.is_some() || !self.countdowns.is_empty()
+        self.aim.is_some() || !self.countdowns.is_empty() || self.replies.is_listening()
     }
 
     fn observe(&mut self, step: &Step<'_>) -> bool {
+        self.replies.observe(step);
         // There are crash points only during the time for faults.
         let survey = self.survey.as_mut().filter(|_| self.aim.is_some());
         let moments = [

@@ -45,7 +45,7 @@ impl Cluster<'_> {
     }
 
     /// Whether the test has taken a server or a link away. An idle server does not count.
-    pub(crate) fn is_obstructed(&self) -> bool {
+    pub fn is_obstructed(&self) -> bool {
         let is_withheld = |id| self.is_suspended(id) && !self.is_idle(id);
         self.blueprint.servers.iter().any(|server| is_withheld(server.id))
             || self.cuts.keys().any(|it| it.is_of_test())

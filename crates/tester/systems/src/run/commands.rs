@@ -123,6 +123,10 @@ impl<'a> Tester<'a> {
             let give_up = |why| (self.now() >= end).then(|| News::Failed(format!("After the suite, {why}")));
             self.await_readiness(give_up).await?;
         }
+        let recovery_probes = self.recovery_probes();
+        if !recovery_probes.is_empty() {
+            self.watchers().replies.listen();
+        }
         let probes = if test.unavailable.is_empty() { Vec::new() } else { test.with(&[Role::Run]) };
         let mut number = AFTER_HEALING;
         for (role, command) in probes.into_iter().chain(test.with(&CHECKS)) {
@@ -137,6 +141,9 @@ impl<'a> Tester<'a> {
         if test.has_phase(Phase::After) {
             self.share_commands()?;
             self.run_phase(Phase::After, Turn::Check).await?;
+        }
+        if !recovery_probes.is_empty() {
+            self.confirm_service(&recovery_probes, number).await?;
         }
         self.cluster().tell(News::Done);
         Ok(())
@@ -203,7 +210,7 @@ impl<'a> Tester<'a> {
         }
     }
 
-    fn is_unavailable(&self, role: Role, ending: &Ending) -> bool {
+    pub(super) fn is_unavailable(&self, role: Role, ending: &Ending) -> bool {
         let code = ending.code.and_then(|code| u64::try_from(code).ok());
         role == Role::Run && code.is_some_and(|code| self.system.test.unavailable.contains(&code))
     }
@@ -290,6 +297,7 @@ impl<'a> Tester<'a> {
                 self.log().unavailable += 1;
                 return Ok(None);
             }
+            self.watchers().replies.note_pass();
             failure_of(command, &ending, Some(number)).map(|failure| (failure, Some(sign)))
         };
         if is_property(test, role) {
@@ -403,7 +411,7 @@ impl Tester<'_> {
         properties::observe(&mut self.cluster().seen.properties, &command.text, kind, Some(has_passed));
     }
 
-    fn refute(&self, (Failure { text, symptom }, sign): Refutation) {
+    pub(super) fn refute(&self, (Failure { text, symptom }, sign): Refutation) {
         self.cluster().seen.signs.failures.extend(sign);
         self.cluster().tell(News::Refuted { text, symptom });
     }
@@ -453,7 +461,7 @@ impl Tester<'_> {
     }
 }
 
-fn failure_of(command: &Command, ending: &Ending, number: Option<u64>) -> Option<Failure> {
+pub(super) fn failure_of(command: &Command, ending: &Ending, number: Option<u64>) -> Option<Failure> {
     if ending.code == Some(0) {
         return None;
     }

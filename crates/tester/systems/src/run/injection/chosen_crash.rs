@@ -33,7 +33,8 @@ impl Tester<'_> {
             self.wait(FOREVER, |cluster| cluster.recovery().is_over()).await;
             self.sleep_until(self.now() + OBSERVATION).await;
             // A failure must be the same run as its replay, which does not end early.
-            if may_end_early && !self.cluster().seen.sanitizers.is_failure() {
+            let is_served = !self.watchers().replies.is_doubtful();
+            if may_end_early && is_served && !self.cluster().seen.sanitizers.is_failure() {
                 self.cluster().tell(News::Done);
             }
         }

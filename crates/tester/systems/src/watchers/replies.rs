@@ -1,0 +1,149 @@
+//! Tells from the servers' replies whether the test's commands are served.
+//!
+//! A command that tolerates faults may exit with status 0 although it got no answer. So the replies from
+//! before the first fault are compared with those after the last.
+
+use ovid_agent::sorted::SortedSet;
+use ovid_cluster::hosts::{self, CHECKER};
+use ovid_cluster::{Action, Kind, Step};
+
+use super::label::Label;
+
+#[derive(Default)]
+pub(crate) struct Replies {
+    /// The first words and all words of the replies of the system while it worked.
+    healthy_kinds: SortedSet<String>,
+    healthy_words: SortedSet<String>,
+    /// Those are collected until a fault has begun, and a command that got a reply has passed.
+    has_fault: bool,
+    has_whole_request: bool,
+    /// The last two, since an error may have a header and a body.
+    latest: [Option<Label>; 2],
+    /// The kinds of replies since [`Self::listen`].
+    kinds: Option<SortedSet<String>>,
+}
+
+/// What some commands have got from the servers.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    Silence,
+    /// Their last reply has a word for a refusal that the working system has not used.
+    Refusal(String),
+    /// The working system has sent none of these kinds. The text is that of the last.
+    Unfamiliar(SortedSet<String>, String),
+    Service,
+}
+
+impl Replies {
+    pub(super) fn is_listening(&self) -> bool {
+        self.kinds.is_some()
+    }
+
+    pub(super) fn observe(&mut self, step: &Step<'_>) {
+        match step.action {
+            Action::Fault(fault) => self.has_fault |= fault.kind != Kind::ClockSkew,
+            Action::Activity(activity) if hosts::is_server(step.host) => {
+                let replies =
+                    activity.messages.iter().filter(|(to, data)| *to >= CHECKER && !data.is_empty());
+                replies.for_each(|(_, data)| self.note(data));
+            }
+            _ => {}
+        }
+    }
+
+    /// Call this when a command has passed during the time for faults.
+    pub(crate) fn note_pass(&mut self) {
+        self.has_whole_request |= self.has_any();
+    }
+
+    /// Whether a server has ever replied to a command. Some protocols have no replies.
+    pub(crate) fn has_any(&self) -> bool {
+        !self.healthy_kinds.is_empty()
+    }
+
+    /// Whether the latest reply is no sign of a system that works.
+    pub(crate) fn is_doubtful(&self) -> bool {
+        let is_unfamiliar = |it: &Label| !self.healthy_kinds.contains(it.family());
+        self.refusal().is_some() || self.latest[1].as_ref().is_some_and(is_unfamiliar)
+    }
+
+    /// Begins to collect the replies for an [`Answer`], which comes after the faults.
+    pub(crate) fn listen(&mut self) {
+        (self.kinds, self.latest) = (Some(SortedSet::new()), [None, None]);
+    }
+
+    pub(crate) fn answer(&mut self) -> Answer {
+        let kinds = self.kinds.take().expect("the caller has listened");
+        let Some(last) = &self.latest[1] else { return Answer::Silence };
+        if let Some(refusal) = self.refusal() {
+            Answer::Refusal(words(refusal).collect::<Vec<_>>().join(" "))
+        } else if kinds.iter().any(|it| self.healthy_kinds.contains(it)) {
+            Answer::Service
+        } else {
+            Answer::Unfamiliar(kinds, words(last).collect::<Vec<_>>().join(" "))
+        }
+    }
+
+    fn note(&mut self, data: &[u8]) {
+        let label = Label::new("send", data, 0);
+        if let Some(kinds) = &mut self.kinds {
+            kinds.insert(label.family().to_owned());
+        } else if !(self.has_fault && self.has_whole_request) && self.healthy_words.len() < WORDS_MAX {
+            self.healthy_kinds.insert(label.family().to_owned());
+            self.healthy_words.extend(words(&label).map(str::to_owned));
+        }
+        self.latest = [self.latest[1].take(), Some(label)];
+    }
+
+    fn refusal(&self) -> Option<&Label> {
+        let is_new_refusal = |word: &str| means_refusal(word) && !self.healthy_words.contains(word);
+        self.latest.iter().flatten().find(|label| words(label).any(is_new_refusal))
+    }
+}
+
+/// Without the verb.
+fn words(label: &Label) -> impl Iterator<Item = &str> {
+    label.text.split(' ').skip(1)
+}
+
+/// Binary protocols put letters before their words, as in `SFATAL`.
+fn means_refusal(word: &str) -> bool {
+    let word = word.to_ascii_lowercase();
+    ["err", "busy", "gateway", "loading", "misconf", "readonly"].contains(&word.as_str())
+        || ["denied", "error", "fail", "fatal", "refus", "reject", "unavail"]
+            .iter()
+            .any(|it| word.contains(it))
+}
+
+const WORDS_MAX: usize = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(before: &[&str], after: &[&str]) -> Answer {
+        let mut replies = Replies::default();
+        before.iter().for_each(|it| replies.note(it.as_bytes()));
+        replies.listen();
+        after.iter().for_each(|it| replies.note(it.as_bytes()));
+        replies.answer()
+    }
+
+    #[test]
+    fn replies_are_compared_with_those_of_the_working_system() {
+        assert_eq!(answer(&["7"], &[]), Answer::Silence);
+        assert_eq!(answer(&["7"], &["1234"]), Answer::Service);
+        assert_eq!(answer(&["value red"], &["value green"]), Answer::Service);
+        assert_eq!(answer(&[r#"{"error": null}"#], &[r#"{"error": null}"#]), Answer::Service);
+        assert!(matches!(answer(&["7"], &["no"]), Answer::Unfamiliar(_, text) if text == "no"));
+    }
+
+    #[test]
+    fn an_error_is_a_refusal_if_the_command_ends_with_it() {
+        let refusal = |text: &str| Answer::Refusal(text.to_owned());
+        let http = answer(&["HTTP/1.1 200 OK", "7"], &["HTTP/1.1 503 Service Unavailable", "0"]);
+        assert_eq!(http, refusal("HTTP Service Unavailable"));
+        assert_eq!(answer(&["+OK"], &["+OK", "-LOADING wait"]), refusal("LOADING wait"));
+        assert_eq!(answer(&["+OK"], &["-ERR exists", "+OK", "+OK"]), Answer::Service);
+    }
+}

@@ -88,13 +88,10 @@ class Controls(WithServers):
         """
         self.system(script, top="date = 2040-01-01")
         self.assertRegex(self.passes(), "n1 lost .*loose")
-
-    def test_a_power_loss_without_a_record_of_writes_gives_no_verdict(self):
-        self.system("ask('n1'); control('power-loss', 'n1')")
+        # ovid now learns only during the run that it must track the writes.
         self.edit("suite.py", "ovid-control", 'ovid-" + "control')
-        self.assertIn("`# uses ovid-control`", self.ovid("--seed", 1, status=2))
-        self.edit("system.toml", "[test]", "# uses ovid-control\n[test]")
-        self.passes()
+        self.assertRegex(self.passes(), "n1 lost .*loose")
+        self.ovid("--seeds", 2, status=0)
 
     def test_a_start_takes_variables_and_a_fresh_disk(self):
         script = """

@@ -30,12 +30,12 @@ class Register(InFolder):
         self.assertIn("has no seeds", self.ovid("--seeds", 3, "--shard", "4/4", status=2))
 
     def test_a_seed_that_continues_from_a_snapshot_has_the_hash_of_its_replay(self):
-        words = ["--seed", 2, "--seeds", 3, "--crash-points", 2, "--jobs", 1, "--json", "all.json"]
+        words = ["--seeds", 3, "--crash-points", 2, "--jobs", 1, "--json", "all.json"]
         said = self.ovid(*words, status=0, RUST_LOG="ovid_engine=debug")
-        # For the two later seeds, and for the crash points between them.
-        self.assertEqual(said.count("restored a snapshot"), 4, said)
-        continued = json.loads((self.folder / "all.json").read_text())["seeds"][-1]
-        self.assertEqual(self.report("--seed", 4, status=0)["seeds"][0]["hash"], continued["hash"])
+        # For the second seed, and for the crash points of the third.
+        self.assertEqual(said.count("restored a snapshot"), 3, said)
+        continued = json.loads((self.folder / "all.json").read_text())["seeds"][1]
+        self.assertEqual(self.report("--seed", 2, status=0)["seeds"][0]["hash"], continued["hash"])
 
     def test_a_missing_sync_is_found_shrunk_and_replayed_in_another_terminal(self):
         self.edit("system.toml", ' --sync"', '"')

@@ -186,7 +186,8 @@ impl Blueprint {
             .map(String::as_str)
     }
 
-    /// Whether the description, or a small file in the user's folder, has the name [`CONTROL_PROGRAM`].
+    /// Whether the description, or a small file in the user's folder, has the name [`CONTROL_PROGRAM`]. A
+    /// wrong guess costs only time: see [`Observations::lacks_tracking`](crate::Observations::lacks_tracking).
     pub(crate) fn uses_controls(&self) -> bool {
         *self.mentions_control.get_or_init(|| {
             let files = self.folders().image.first_files();

@@ -68,6 +68,7 @@ use crate::recovery::Recovery;
 use crate::signs::Sign;
 use crate::steps::Watcher;
 
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Cluster<'a> {
     blueprint: &'a Blueprint,
     /// Whatever reads or changes a host's files must do so in a call of this journal.
@@ -88,6 +89,8 @@ pub struct Cluster<'a> {
     /// Whether the time for faults is over.
     is_healed: bool,
     is_abandoned: bool,
+    /// See [`Self::track_all_writes`].
+    tracks_all_writes: bool,
     /// No fault begins or lasts before this time.
     calm_until: Time,
     /// The faults that are due and whose effects have not ended, with their numbers.
@@ -229,6 +232,7 @@ impl<'a> Cluster<'a> {
             has_changed: false,
             is_healed: false,
             is_abandoned: false,
+            tracks_all_writes: false,
             calm_until: Time::ZERO,
             active_faults: Vec::new(),
             cuts: SortedMap::new(),

@@ -38,6 +38,9 @@ pub struct Observations {
     pub is_set_up: bool,
     /// Whether the system has failed to start, but has started in another order.
     pub depends_on_order: bool,
+    /// Whether the run was abandoned because the test asked for a power loss, and unsynced writes were not
+    /// tracked. It must be repeated with [`Cluster::track_all_writes`](crate::Cluster::track_all_writes).
+    pub lacks_tracking: bool,
     /// What the run could not check.
     pub notes: Vec<String>,
     pub sanitizers: Reports,

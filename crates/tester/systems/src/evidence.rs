@@ -44,6 +44,9 @@ pub(crate) struct TestLog {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct Evidence {
+    /// The first seed whose servers start in the same way, if any server starts before the test.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) start: Option<u64>,
     /// The number of faults of each kind that hit a running server.
     pub(crate) faults_hit: SortedMap<String, usize>,
     /// How often each action of `ovid-control` has had an effect.

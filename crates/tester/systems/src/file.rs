@@ -18,6 +18,7 @@ use std::net::Ipv4Addr;
 use std::ops::{Deref, DerefMut, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -62,6 +63,8 @@ pub(crate) struct System {
     pub(crate) inherits: bool,
     /// Whether the user has chosen the start of the calendar.
     pub(crate) has_date: bool,
+    /// Set once a run has asked for a power loss for which it was not prepared.
+    pub(crate) needs_tracking: AtomicBool,
     /// A hash of the file.
     pub(crate) digest: u64,
 }
@@ -239,6 +242,7 @@ impl System {
             longest_start: seconds(&top, "longest-start", 0.0..=60.0)?.unwrap_or(Duration::from_secs(3)),
             inherits: top.get("surroundings").map_or(Ok(false), is_inherited)?,
             has_date: top.get("date").is_some(),
+            needs_tracking: AtomicBool::new(false),
             digest,
         };
         system.check_faults_of_services(&top)?;

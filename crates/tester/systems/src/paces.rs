@@ -1,7 +1,11 @@
-//! Chooses how slowly the services of a Compose project start, and which seeds start them in the same way.
+//! Chooses which seeds start their servers in the same way, and how slowly the services of a Compose project
+//! start.
 //!
-//! Each start costs as much as several seeds, so the first ten seeds have three: one at full speed, one in
-//! which every service is slow to open its ports, and a mixed one. Each further ten have a mixed one.
+//! A start has random choices and races of its own, and ten starts find a bug of one start in five with a
+//! chance of 89 %. So a seed normally has its own. The first start of an image often initialises a database,
+//! so containers have one start for two seeds. Without servers there is little to vary, and ten seeds share
+//! one. The first start of a Compose project is at full speed, in the second every service is slow to open
+//! its ports, and the others are mixed.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,11 +17,26 @@ use ovid_images::compose::{Condition, Project, Service};
 
 use crate::file::System;
 
-/// The seeds that start their servers as this one does.
+/// The seeds that start their servers as this one does. A quick test with two seeds pays for one start.
 pub(crate) fn seeds_of_start(system: &System, seed: u64) -> Range<u64> {
-    let first = seed.wrapping_sub(1) / SEEDS_PER_START * SEEDS_PER_START + 1;
-    let own = FIRST_STARTS.into_iter().find(|seeds| seeds.contains(&seed) && limits(system).len() > 1);
-    own.unwrap_or(first..first.wrapping_add(SEEDS_PER_START))
+    let count = if !has_start(system) {
+        SEEDS_WITHOUT_START
+    } else if matches!(seed, 1 | 2) || system.servers.iter().any(|it| it.container.is_some()) {
+        2
+    } else {
+        1
+    };
+    let first = (seed.wrapping_sub(1) / count * count).wrapping_add(1);
+    first..first.wrapping_add(count)
+}
+
+/// The first of those seeds, if any server starts before the test.
+pub(crate) fn start_of(system: &System, seed: u64) -> Option<u64> {
+    has_start(system).then(|| seeds_of_start(system, seed).start)
+}
+
+fn has_start(system: &System) -> bool {
+    !system.layout.start_order.is_empty()
 }
 
 /// For the first start of each service.
@@ -28,9 +47,9 @@ pub(crate) fn of_first_start(system: &System, seed: u64) -> impl Fn(u32, u32) ->
             return Pace::default();
         };
         let rng = &mut Rng::new(ovid_engine::hash(&(seed, id)));
-        if seed == FIRST_STARTS[0].start {
+        if seed == FAST_START {
             Pace::default()
-        } else if seed == FIRST_STARTS[1].start {
+        } else if seed == SLOW_START {
             Pace { delay: Duration::ZERO, pause: longest.saturating_sub(draw(usual / 4, rng)), pauses }
         } else {
             let delay = if rng.below(2) == 0 { draw(usual, rng) } else { Duration::ZERO };
@@ -75,8 +94,9 @@ fn draw(longest: Duration, rng: &mut Rng) -> Duration {
     Duration::from_millis(log_uniform(most.div_ceil(8), most, rng))
 }
 
-const SEEDS_PER_START: u64 = 10;
-const FIRST_STARTS: [Range<u64>; 3] = [1..3, 3..7, 7..11];
+const SEEDS_WITHOUT_START: u64 = 10;
+const FAST_START: u64 = 1;
+const SLOW_START: u64 = 3;
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// A server may open the port that matters after several others.
 const CHECKED_PAUSES: u32 = 3;

@@ -398,6 +398,11 @@ impl Outcome {
         notes
     }
 
+    /// The number of different starts of the servers.
+    fn starts(&self) -> usize {
+        self.summaries.iter().filter_map(|it| it.evidence.start).collect::<SortedSet<_>>().len()
+    }
+
     fn totals(&self) -> Vec<Total> {
         properties::totals(self.summaries.iter().map(|summary| &summary.evidence.properties))
     }
@@ -500,6 +505,10 @@ impl Outcome {
                 own.map(|&it| format!("{} {}", uses(it), it.trim_start_matches("docker "))).collect();
             rows.extend((!own.is_empty()).then(|| (title, own.join(", "))));
         }
+        let starts = self.starts();
+        rows.extend(
+            (starts > 0 && self.summaries.len() > 1).then(|| ("starts of the cluster", starts.to_string())),
+        );
         let points = all().map(|it| it.crash_points_tried).sum::<usize>();
         rows.extend((points > 0).then(|| ("crash points tried", points.to_string())));
         let restarts = all().map(|it| it.restarts).sum::<usize>();

@@ -202,11 +202,10 @@ impl<'a> Context<'a> {
 }
 
 impl Cluster<'_> {
-    /// Takes the present state as that of a system that works: its files are synced, and its earlier exits
-    /// do not count. Then tells [`News::Ready`].
+    /// Takes the present state as that of a system that works, whose earlier exits do not count. Then tells
+    /// [`News::Ready`]. What the servers have not synced stays unsynced.
     pub fn declare_ready(&mut self) -> anyhow::Result<()> {
         for &Server { id, ref faults, .. } in &self.blueprint.servers {
-            self.engine.call(id, move |engine| engine.sync(id));
             self.node(id).had_port = self.has_open_ports(id);
             self.node(id).was_healthy = self.is_running(id) && self.status(id).health == Health::Healthy;
             if faults.iter().any(|kind| matches!(kind, Kind::Corrupt | Kind::Truncate)) {

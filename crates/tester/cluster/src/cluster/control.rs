@@ -124,7 +124,8 @@ impl Cluster<'_> {
                 }
                 Request::Pause(_) if is_stopped => "is stopped, so it cannot be paused",
                 Request::PowerLoss(_) if !self.can_lose_writes(id) => {
-                    self.tell(News::Abandoned(Some(UNPREPARED.to_owned())));
+                    self.seen.lacks_tracking = true;
+                    self.tell(News::Abandoned(None));
                     "cannot lose power in this run"
                 }
                 _ => continue,
@@ -206,7 +207,5 @@ fn refusal(status: i32, why: &str) -> Reply {
     Reply::error(status, &format!("{CONTROL_PROGRAM}: {why}"))
 }
 
-const UNPREPARED: &str = "The test asks for a power loss, but unsynced writes were not tracked. Add the line \
-    `# uses ovid-control` to the system file.";
 const FAILED: i32 = 1;
 const PORT_POLL_MIN: Duration = Duration::from_millis(5);

@@ -206,7 +206,14 @@ impl Cluster<'_> {
     pub(crate) fn can_lose_writes(&self, id: u32) -> bool {
         let (servers, binds) = (&self.blueprint.servers, self.blueprint.binds());
         servers.iter().any(|it| it.can_lose_writes() && binds.disk_of(it.id) == binds.disk_of(id))
+            || self.tracks_all_writes
             || self.blueprint.uses_controls()
+    }
+
+    /// Prepares every server for a power loss that the test asks for. Call this before the servers start.
+    pub fn track_all_writes(&mut self) {
+        assert!(self.starts.is_empty(), "earlier writes would count as synced");
+        self.tracks_all_writes = true;
     }
 
     /// Starts a server or client, unless the test has meanwhile stopped, started or wiped it.

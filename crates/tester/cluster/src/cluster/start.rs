@@ -88,7 +88,10 @@ impl Cluster<'_> {
             );
         }
         program.epoch_ns = self.blueprint.layout.epoch_ns;
-        if is_service && !is_client && self.can_lose_writes(host) {
+        // A server's `setup` and the `offline` script of a custom fault install software, and are durable. A
+        // command in a lent container is not, since it would also make the writes to its volumes durable.
+        let writer = commands[0].service.or((is_service && !is_client).then_some(host));
+        if writer.is_some_and(|id| self.can_lose_writes(id)) {
             program.power_loss = PowerLoss::Ext4;
         }
         program.disk_bytes_max = Some(self.blueprint.limits.bytes(Limit::Disk));

@@ -25,6 +25,7 @@ pub(super) fn write(outcome: &Outcome, tests: &[Total<'_>], out: &mut dyn Write)
     let mut head = json!(outcome);
     (head["valid"], head["properties"]) = (json!(outcome.validity()), json!(outcome.totals()));
     head["gaps"] = json!(outcome.gaps());
+    head["starts"] = json!(outcome.starts());
     (head["seeds"], head["tests"]) = (Value::Null, Value::Null);
     if let Some(text) = ovid_search::last_position() {
         head["last_position"] = json!(text);

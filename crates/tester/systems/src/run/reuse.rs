@@ -1,25 +1,28 @@
 //! Gives each run its cluster, and lets the runs of one thread share what they have in common.
 //!
-//! Consecutive seeds start their servers in the same way, and differ only from the moment when those are
-//! ready. The attempts at shrinking a seed agree for longer. All of them use one [`Journal`].
+//! Some [seeds](paces::seeds_of_start) start their servers in the same way, and differ only from the moment
+//! when those are ready. The crash points of a seed and the attempts at shrinking it agree for longer. All of
+//! them use one [`Journal`].
 //!
 //! A cluster cannot be saved if a program has a Unix socket or a named pipe outside its host's folders, or a
 //! lease on a file. The same holds for a timerfd, a pidfd, an inotify instance or the standard input in an
 //! epoll set if only a duplicate of its descriptor is left, and for a child of `vfork` that has changed its
-//! user and not yet executed its program. Each seed then starts the cluster again.
+//! user and not yet executed its program. Each run then starts the cluster again.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Once;
+use std::sync::atomic::Ordering;
 
 use ovid_agent::text::print_note;
 use ovid_cluster::{CAPTURE, Cluster, Fault, Hosts};
 use ovid_engine::{CallLog, Engine, Journal, Settings};
-use ovid_search::{Agent, Trial};
+use ovid_search::{Agent, Case, Trial};
 
 use crate::file::System;
 use crate::paces;
+use crate::watchers::crash_points;
 
 /// Everything that decides how the servers start.
 #[derive(PartialEq)]
@@ -27,6 +30,7 @@ struct Start {
     seed: u64,
     skews: Vec<Fault>,
     agent: Option<Agent>,
+    tracks_all_writes: bool,
 }
 
 struct Kept {
@@ -41,6 +45,8 @@ struct Home(PathBuf);
 
 // The seed of the last start that could not be saved. Another start may end in a state that can.
 thread_local!(static REFUSED: Cell<Option<u64>> = const { Cell::new(None) });
+// The seed of the last run.
+thread_local!(static PREVIOUS: Cell<Option<u64>> = const { Cell::new(None) });
 thread_local!(static KEPT: RefCell<Option<Kept>> = const { RefCell::new(None) });
 
 /// A cluster whose servers have not started.
@@ -49,9 +55,20 @@ pub(super) fn cluster<'a>(
     trial: &Trial<'_>,
     skews: &[Fault],
 ) -> anyhow::Result<Cluster<'a>> {
-    let &Trial { ref case, folder, stop, has_successors, .. } = trial;
-    let seed = paces::seeds_of_start(system, case.seed).start;
-    let start = Start { seed, skews: skews.to_vec(), agent: trial.agent };
+    // A person at a debugger must not see the run begin again.
+    let tracks_all_writes = system.needs_tracking.load(Ordering::Relaxed) || trial.visit.is_some();
+    let seed = paces::seeds_of_start(system, trial.case.seed).start;
+    let start = Start { seed, skews: skews.to_vec(), agent: trial.agent, tracks_all_writes };
+    let mut cluster = restore_or_create(system, trial, start)?;
+    if tracks_all_writes {
+        cluster.track_all_writes();
+    }
+    Ok(cluster)
+}
+
+fn restore_or_create<'a>(system: &'a System, trial: &Trial<'_>, start: Start) -> anyhow::Result<Cluster<'a>> {
+    let (&Trial { ref case, folder, stop, has_successors, .. }, seed) = (trial, start.seed);
+    let is_repeated = PREVIOUS.replace(Some(case.seed)) == Some(case.seed);
     fs::create_dir_all(folder.join("logs"))?;
     let folder = folder.canonicalize()?;
     let is_usable = |kept: &Kept| kept.start == start && kept.journal.is_saved();
@@ -62,7 +79,8 @@ pub(super) fn cluster<'a>(
         KEPT.set(Some(kept));
         return Ok(cluster);
     }
-    let home = (has_successors && REFUSED.get() != Some(seed)).then(|| Home(folder.with_extension("hosts")));
+    let is_worth_saving = has_successors && (is_repeated || is_start_needed_again(system, case));
+    let home = (is_worth_saving && REFUSED.get() != Some(seed)).then(|| Home(folder.with_extension("hosts")));
     let hosts = Hosts::new(system, home.as_ref().map_or(&folder, |it| &it.0))?;
     let storage = home.as_ref().map(|home| home.0.join("saved"));
     // Real systems have no limit on their wake-ups.
@@ -82,6 +100,17 @@ pub(super) fn cluster<'a>(
     Ok(cluster)
 }
 
+/// Whether other runs are likely to have the start of this case. A snapshot is too costly to take otherwise.
+fn is_start_needed_again(system: &System, case: &Case) -> bool {
+    let seeds = paces::seeds_of_start(system, case.seed);
+    let may_crash = system.servers.iter().any(|it| it.crashes().next().is_some());
+    let is_variation = case.steering.is_some()
+        || case.crash_point.is_some()
+        || case.selection.requests.is_some()
+        || case.selection.faults.is_some() && !case.selection.omits_all_faults();
+    seeds.end.wrapping_sub(seeds.start) > 1 || may_crash && crash_points::are_tried(case.seed) || is_variation
+}
+
 fn watch_pace(journal: &Journal, system: &System, trial: &Trial<'_>) {
     if let Some(pace) = trial.pace.clone() {
         let layout = system.layout.clone();
@@ -95,7 +124,7 @@ pub(super) fn save(journal: &Journal) {
     if let Err(error) = journal.save() {
         REFUSED.set(KEPT.with_borrow(|kept| kept.as_ref().map(|kept| kept.start.seed)));
         TOLD.call_once(|| {
-            print_note(&format!("The ready cluster cannot be saved, so seeds start it again: {error}"));
+            print_note(&format!("The ready cluster cannot be saved, so each run starts it again: {error}"));
         });
     }
 }

@@ -2,6 +2,7 @@
 //! Between the tasks' turns, it passes lines between the workload and the clients.
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -21,8 +22,8 @@ use super::injection::Schedule;
 use super::{Recording, Tester, reuse, verdict, workload};
 use crate::attempt::Attempt;
 use crate::evidence::{Evidence, Traffic};
-use crate::faults;
 use crate::file::System;
+use crate::{faults, paces};
 
 struct Stages<'a> {
     system: &'a System,
@@ -68,8 +69,15 @@ pub(super) fn record(
     goes_on: &mut dyn FnMut(Time, Duration) -> bool,
 ) -> anyhow::Result<Recording> {
     let mut stages = Stages::start(system, &trial)?;
-    let is_restored = stages.is_restored;
     stages.run_to_end(goes_on)?;
+    if stages.tester.cluster().seen.lacks_tracking {
+        drop(stages);
+        system.needs_tracking.store(true, Ordering::Relaxed);
+        reuse::forget();
+        std::fs::remove_dir_all(trial.folder).context("cannot delete the files of an abandoned run")?;
+        return record(system, trial, goes_on);
+    }
+    let is_restored = stages.is_restored;
     stages.count_traffic();
     let debugging = stages.end_visit(&trial)?;
     let mut threads = stages.inspect_threads()?;
@@ -369,6 +377,7 @@ impl<'a> Stages<'a> {
 
     fn evidence(&self, seen: &mut Observations) -> Evidence {
         let mut evidence = Evidence { has_started: self.began.is_some(), ..Evidence::default() };
+        evidence.start = paces::start_of(self.system, self.case.seed);
         let run = self.workload.as_ref();
         evidence.count_traffic(&run.map(Run::present).unwrap_or_default(), &self.marks);
         evidence.add(self.system, seen, &mut self.tester.log(), &self.marks);

@@ -37,119 +37,55 @@
     reason = "registers hold C integers of every width and sign, which the kernel truncates in the same way"
 )]
 
-mod accounts;
-mod addresses;
-mod agents;
-#[cfg_attr(target_arch = "x86_64", path = "linux/arch/x86_64.rs")]
-#[cfg_attr(target_arch = "aarch64", path = "linux/arch/aarch64.rs")]
-mod arch;
-mod area;
-#[cfg_attr(not(feature = "preemption"), path = "linux/backtraces/absent.rs")]
-mod backtraces;
-mod bridges;
-mod call_log;
-mod calls;
-mod commands;
-mod core_file;
-mod counters;
-mod cpu_info;
-mod credentials;
-mod delivery;
-mod descriptors;
-#[cfg(feature = "preemption")]
-mod elf;
-mod environment;
-mod filter;
-#[cfg_attr(not(feature = "gdb"), path = "linux/gdb/absent.rs")]
-mod gdb;
-mod ids;
-mod image;
-mod inspection;
-mod interfaces;
-mod keyboard;
-mod language;
-mod lifecycle;
-mod limits;
-mod loading;
-#[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "linux/loops/absent.rs")]
-mod loops;
-mod mailboxes;
-mod memory;
-mod missing;
+mod debug;
+mod exec;
+mod kernel;
 mod observers;
-mod open_files;
-mod operands;
-#[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "linux/places/absent.rs")]
-mod places;
-mod preemption;
-mod priorities;
-mod processes;
-mod redials;
-mod relocation;
-mod robust;
+mod races;
 mod scheduler;
-mod setup;
-mod shared_words;
-mod sharing;
-mod signals;
-mod slow_start;
 mod snapshot;
-mod spinning;
-mod stack;
-mod storage;
-mod streams;
-mod switching;
-mod table;
-mod terminals;
-mod threads;
-mod timers;
-mod trace_error;
-mod tracing;
-mod vdso;
-mod visits;
-mod watchdog;
+mod syscalls;
 
 use std::rc::Rc;
 
 use ovid_sorted::{SortedMap, SortedSet};
 
-use self::addresses::LatestSpace;
-use self::area::Area;
-use self::bridges::Bridges;
-use self::calls::aio::Aio;
-use self::calls::segments::Segment;
-use self::calls::semaphores::Semaphores;
-use self::descriptors::Descriptors;
-pub use self::gdb::Gdb;
-use self::ids::Ids;
-use self::interfaces::Interface;
-pub use self::keyboard::Keyboard;
-pub use self::limits::user_limits;
-use self::memory::MemoryLimit;
+pub use self::debug::gdb::Gdb;
+pub use self::debug::keyboard::Keyboard;
+use self::kernel::addresses::LatestSpace;
+use self::kernel::arch;
+use self::kernel::area::Area;
+use self::kernel::bridges::Bridges;
+use self::kernel::descriptors::Descriptors;
+use self::kernel::ids::Ids;
+use self::kernel::interfaces::{self, Interface};
+pub use self::kernel::limits::user_limits;
+use self::kernel::network_stack::Stack;
+use self::kernel::processes::Processes;
+use self::kernel::redials::Redials;
+use self::kernel::setup::{self, Private};
+use self::kernel::shared_words::SharedWords;
+use self::kernel::signals::Signals;
+use self::kernel::slow_start::SlowStart;
+use self::kernel::storage::Storage;
+use self::kernel::streams::Streams;
+use self::kernel::terminals::Terminals;
+use self::kernel::threads::Task;
+use self::kernel::timers::Timers;
+use self::kernel::watchdog::Watchdog;
 use self::observers::Observers;
-use self::processes::Processes;
-use self::redials::Redials;
 use self::scheduler::Progress;
-use self::setup::Private;
-use self::shared_words::SharedWords;
-use self::signals::Signals;
-use self::slow_start::SlowStart;
-use self::stack::Stack;
-use self::storage::Storage;
-use self::streams::Streams;
-use self::terminals::Terminals;
-use self::threads::Task;
-use self::timers::Timers;
-use self::watchdog::Watchdog;
-use crate::host::affinity;
+use self::scheduler::memory::MemoryLimit;
+use self::syscalls::aio::Aio;
+use self::syscalls::segments::Segment;
+use self::syscalls::semaphores::Semaphores;
 pub use crate::host::affinity::pin_thread;
 use crate::host::tracee::Tracee;
-use crate::host::{Interceptor, ProcessIds as _};
+use crate::host::{Interceptor, ProcessIds as _, affinity};
 use crate::net::Network;
 use crate::shared::NEVER;
 use crate::shared::random::Random;
-use crate::sys;
-use crate::{Error, Files, Incident, IncidentKind, Notice, Program, Resource, Step};
+use crate::{Error, Files, Incident, IncidentKind, Notice, Program, Resource, Step, sys};
 
 /// A program in virtual time. Dropping it kills all its processes.
 ///

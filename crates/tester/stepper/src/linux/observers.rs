@@ -1,6 +1,6 @@
 //! The only interface between the emulated kernel and the parts that watch or steer a run: the holds of
-//! [`preemption`](super::preemption), the [`Probes`] of coverage, the debuggers' [`agents`],
-//! [`gdb`](super::gdb) and the [`call_log`](super::call_log).
+//! [`preemption`](super::races::preemption), the [`Probes`] of coverage, the debuggers' [`agents`],
+//! [`gdb`](super::debug::gdb) and the [`call_log`](super::debug::call_log).
 //!
 //! The scheduler, the tracing loop and the handlers report [`events`], and ask [`Observers`] the questions in
 //! this file. They name no observer. The caller's [`controls`] also arrive here.
@@ -14,12 +14,12 @@ mod controls;
 mod events;
 
 use super::Stepper;
-use super::agents::{self, Agents};
-use super::call_log::CallLog;
-use super::gdb::Debugging;
-use super::places::Probes;
-use super::preemption::Holds;
-use super::threads::ThreadTable;
+use super::debug::call_log::CallLog;
+use super::debug::debuggers::{self, Agents};
+use super::debug::gdb::Debugging;
+use super::kernel::threads::ThreadTable;
+use super::races::places::Probes;
+use super::races::preemption::Holds;
 use crate::host::call::Call;
 use crate::{Program, Step};
 
@@ -29,7 +29,7 @@ pub(super) struct Observers {
     agents: Agents,
     /// `None` unless `Program::logs_calls` is set.
     call_log: Option<CallLog>,
-    /// Only [`gdb`](super::gdb) can see inside.
+    /// Only [`gdb`](super::debug::gdb) can see inside.
     pub(super) debugging: Debugging,
 }
 
@@ -122,7 +122,7 @@ impl Observers {
     /// Whether the running thread makes a call only for a debugger, so that it must not change the schedule.
     pub(super) fn own_call(&self, threads: ThreadTable<'_>, call: &Call) -> bool {
         let is_on_file = matches!(call.number(), libc::SYS_openat | libc::SYS_close);
-        agents::is_request(call) || is_on_file && self.agents.is_importing_pdb(threads)
+        debuggers::is_request(call) || is_on_file && self.agents.is_importing_pdb(threads)
     }
 
     /// Whether a thread works for a debugger, so that its output is no part of the run.
@@ -132,7 +132,7 @@ impl Observers {
 
     /// The code under the breakpoints for holds, by process.
     #[cfg(feature = "gdb")]
-    pub(super) fn originals(&self) -> Vec<(i32, super::places::Originals)> {
+    pub(super) fn originals(&self) -> Vec<(i32, super::races::places::Originals)> {
         self.holds.originals()
     }
 }

@@ -1,10 +1,17 @@
 //! The waits that only the stepper understands. It tells the shared scheduler when each of them is over.
 
+pub(super) mod counters;
+pub(super) mod delivery;
+pub(super) mod memory;
+pub(super) mod spinning;
+pub(super) mod switching;
+pub(super) mod tracing;
+
 use libc::pollfd;
 
 use super::Stepper;
-use super::open_files::{self, File};
-use super::threads::{Interest, State, Task, Until, Wait, Wake};
+use super::kernel::open_files::{self, File};
+use super::kernel::threads::{Interest, State, Task, Until, Wait, Wake};
 use crate::shared::{NEVER, Phase};
 use crate::sys;
 

@@ -21,23 +21,22 @@ use std::rc::Rc;
 use ovid_sorted::SortedMap;
 
 use self::files::Copier;
-use super::addresses::LatestSpace;
-use super::area::Area;
-use super::open_files::Copies as _;
+use super::Stepper;
+use super::kernel::addresses::LatestSpace;
+use super::kernel::area::{self, Area};
+use super::kernel::open_files::Copies as _;
+use super::kernel::shared_words::SharedWords;
+use super::kernel::threads::{Blocked, Interest, State, Task, Until, Wait};
+use super::kernel::trace_error::TraceError;
 use super::scheduler::Progress;
-use super::shared_words::SharedWords;
-use super::threads::{Blocked, Interest, State, Task, Until, Wait};
-use super::trace_error::TraceError;
-use super::{Stepper, area};
 use crate::files::sparse;
 use crate::host::call::Call;
 use crate::host::tracee::Tracee;
 use crate::host::{Interceptor, ProcessIds as _};
-use crate::maps;
 use crate::net::Network;
 use crate::shared::{BASE, STATE};
 use crate::sys::{self, Descriptor};
-use crate::{Files, Purpose};
+use crate::{Files, Purpose, maps};
 
 /// Duplicates of the descriptors of all processes.
 type Table = SortedMap<(Tracee, RawFd), Descriptor>;

@@ -3,8 +3,9 @@
 use std::rc::Rc;
 
 use crate::agents::{Agent, Client, Terminal};
-use crate::linux::call_log::CallLog;
-use crate::linux::{Stepper, gdb};
+use crate::linux::Stepper;
+use crate::linux::debug::call_log::CallLog;
+use crate::linux::debug::gdb;
 use crate::{Error, Hold, Preemption, Step};
 
 impl Stepper {
@@ -78,7 +79,7 @@ impl Stepper {
     }
 
     /// Makes a change between two steps. A replay repeats only the changes that are made in this way.
-    pub(in crate::linux) fn input<T>(&mut self, change: impl Fn(&mut Self) -> T + 'static) -> T {
+    pub(crate) fn input<T>(&mut self, change: impl Fn(&mut Self) -> T + 'static) -> T {
         gdb::input(self, change)
     }
 }

@@ -11,26 +11,27 @@ use libc::{c_int, user_regs_struct};
 use crate::host::call::{self, Call};
 use crate::host::paths::Target;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::agents::{self, Answer, Choice};
-use crate::linux::places::{Probes, Subject};
-use crate::linux::preemption::{Verdict, must_keep_places};
-use crate::linux::spinning::Pursuit;
-use crate::linux::storage::FileUse;
-use crate::linux::threads::{Action, ThreadTable, Turn};
-use crate::linux::trace_error::TraceError;
-use crate::linux::tracing::Resumption;
-use crate::linux::visits::Errand;
-use crate::linux::{Stepper, gdb};
+use crate::linux::Stepper;
+use crate::linux::debug::debuggers::{self, Answer, Choice};
+use crate::linux::debug::gdb;
+use crate::linux::kernel::storage::FileUse;
+use crate::linux::kernel::threads::{Action, ThreadTable, Turn};
+use crate::linux::kernel::trace_error::TraceError;
+use crate::linux::races::places::{Probes, Subject};
+use crate::linux::races::preemption::{Verdict, must_keep_places};
+use crate::linux::races::visits::Errand;
+use crate::linux::scheduler::spinning::Pursuit;
+use crate::linux::scheduler::tracing::Resumption;
 use crate::{Error, Step};
 
 /// Steps and turns.
 impl Stepper {
     /// Returns the result of the step if an observer has taken it in the stepper's place.
-    pub(in crate::linux) fn on_step_requested(&mut self, now_ns: u64) -> Option<Result<Step, Error>> {
+    pub(crate) fn on_step_requested(&mut self, now_ns: u64) -> Option<Result<Step, Error>> {
         gdb::step(self, now_ns)
     }
 
-    pub(in crate::linux) fn on_step_begins(&mut self) {
+    pub(crate) fn on_step_begins(&mut self) {
         let (observers, threads) = self.observed();
         let (processes, provokes) = observers.holds.begin_step(threads);
         for process in processes {
@@ -43,7 +44,7 @@ impl Stepper {
     }
 
     /// The waits are up to date, and a thread is about to be chosen.
-    pub(in crate::linux) fn on_choice_begins(&mut self) {
+    pub(crate) fn on_choice_begins(&mut self) {
         if let Some(process) = self.observers.holds.take_newly_threaded() {
             tend_places(self, process);
         }
@@ -52,12 +53,12 @@ impl Stepper {
     }
 
     /// No signal decides the choice. Returns the thread that runs next, if any can.
-    pub(in crate::linux) fn on_free_choice(&mut self) -> Option<usize> {
+    pub(crate) fn on_free_choice(&mut self) -> Option<usize> {
         if self.observers.agents.is_steady() { pick_steadily(self) } else { self.shared.pick() }
     }
 
     /// A thread that is new or has been delayed is about to get a turn.
-    pub(in crate::linux) fn on_release(&mut self, slot: usize, is_signalled: bool) {
+    pub(crate) fn on_release(&mut self, slot: usize, is_signalled: bool) {
         let next = *call::pc(&mut self.saved_registers(slot));
         let (observers, threads) = self.observed();
         if observers.holds.release(threads, slot, next, is_signalled) {
@@ -66,13 +67,13 @@ impl Stepper {
     }
 
     /// The running thread may be another one than before.
-    pub(in crate::linux) fn on_switch(&mut self) {
+    pub(crate) fn on_switch(&mut self) {
         let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
         self.observers.agents.adopt_role(threads, &mut self.entropy);
     }
 
     /// The running thread's turn ends at a call.
-    pub(in crate::linux) fn on_yield(&mut self) {
+    pub(crate) fn on_yield(&mut self) {
         let (observers, threads) = self.observed();
         observers.holds.note_wait(threads);
     }
@@ -82,7 +83,7 @@ impl Stepper {
 impl Stepper {
     /// Runs the thread to its next stop, and returns the status. If it halts for a debugger instead, that
     /// keeps the pursuit and continues the turn later.
-    pub(in crate::linux) fn on_resumption(
+    pub(crate) fn on_resumption(
         &mut self,
         tracee: Tracee,
         how: Resumption,
@@ -92,7 +93,7 @@ impl Stepper {
     }
 
     /// Returns whether only an observer needs the stop.
-    pub(in crate::linux) fn on_stop(&mut self, tracee: Tracee, status: c_int) -> bool {
+    pub(crate) fn on_stop(&mut self, tracee: Tracee, status: c_int) -> bool {
         if self.observers.probes.may_cause(self.task().process, status) && with_probes(self, Probes::visit) {
             return true;
         }
@@ -102,7 +103,7 @@ impl Stepper {
     }
 
     /// Handles a stop for SIGTRAP, if an observer has caused it.
-    pub(in crate::linux) fn on_trap(&mut self, tracee: Tracee) -> Result<Option<Turn>, TraceError> {
+    pub(crate) fn on_trap(&mut self, tracee: Tracee) -> Result<Option<Turn>, TraceError> {
         let (observers, threads) = self.observed();
         let Some((registers, verdict)) = observers.holds.reach_place(threads, tracee) else {
             return Ok(None);
@@ -127,17 +128,17 @@ impl Stepper {
     }
 
     /// Returns whether the fault must wait. Its stop is then reported again.
-    pub(in crate::linux) fn on_fault(&mut self, signal: c_int) -> bool {
+    pub(crate) fn on_fault(&mut self, signal: c_int) -> bool {
         gdb::halts_at_fault(self, signal)
     }
 
     /// Returns whether an observer takes over killing the thread's process.
-    pub(in crate::linux) fn on_fatal_signal(&mut self, signal: c_int, registers: &user_regs_struct) -> bool {
+    pub(crate) fn on_fatal_signal(&mut self, signal: c_int, registers: &user_regs_struct) -> bool {
         gdb::halts_before_death(self, signal, registers)
     }
 
     /// The thread is about to run its own code, even if its call has not returned.
-    pub(in crate::linux) fn on_user_code(&mut self) {
+    pub(crate) fn on_user_code(&mut self) {
         if let Some(log) = &mut self.observers.call_log {
             log.abandon(self.current, self.shared.clock.now());
         }
@@ -146,7 +147,7 @@ impl Stepper {
 
 /// The calls of the running thread.
 impl Stepper {
-    pub(in crate::linux) fn on_call_entered(&mut self, call: &Call) {
+    pub(crate) fn on_call_entered(&mut self, call: &Call) {
         let (observers, threads) = self.observed();
         if let Some(log) = &mut observers.call_log {
             log.begin(threads, call);
@@ -154,7 +155,7 @@ impl Stepper {
     }
 
     /// Returns whether the thread keeps its turn at the call, unless that is left to the scheduler.
-    pub(in crate::linux) fn on_admission(&mut self, call: &Call) -> Option<bool> {
+    pub(crate) fn on_admission(&mut self, call: &Call) -> Option<bool> {
         self.observers.agents.is_steady().then(|| {
             let is_full = self.streams.is_full();
             let (observers, threads) = self.observed();
@@ -163,12 +164,12 @@ impl Stepper {
     }
 
     /// Answers a call that is addressed to an observer.
-    pub(in crate::linux) fn on_call_admitted(&mut self, call: &Call) -> Option<Result<Action, Errno>> {
-        agents::is_request(call).then(|| answer_agent(self, call))
+    pub(crate) fn on_call_admitted(&mut self, call: &Call) -> Option<Result<Action, Errno>> {
+        debuggers::is_request(call).then(|| answer_agent(self, call))
     }
 
     /// The stepper has the call's result. Returns whether the turn ends before the thread gets it.
-    pub(in crate::linux) fn on_call_answered(&mut self, call: &Call, result: i64) -> bool {
+    pub(crate) fn on_call_answered(&mut self, call: &Call, result: i64) -> bool {
         let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
         let is_held = self.observers.holds.holds_after(threads, &self.descriptors, call, result);
         if is_held {
@@ -178,7 +179,7 @@ impl Stepper {
     }
 
     /// The call's result comes from the kernel, which may already have run it.
-    pub(in crate::linux) fn on_call_passed(&mut self, tracee: Tracee) {
+    pub(crate) fn on_call_passed(&mut self, tracee: Tracee) {
         let is_due = self.observers.need_results() && self.process_of(tracee).is_ok_and(|it| it.is_at_entry);
         let has_late_entry = self.host.has_late_entry;
         let (observers, threads) = self.observed();
@@ -189,7 +190,7 @@ impl Stepper {
         }
     }
 
-    pub(in crate::linux) fn on_call_returns(&mut self, tracee: Tracee, result: i64) {
+    pub(crate) fn on_call_returns(&mut self, tracee: Tracee, result: i64) {
         let (observers, threads) = self.observed();
         if let Some(log) = &mut observers.call_log {
             log.end(threads, tracee, result);
@@ -200,7 +201,7 @@ impl Stepper {
 /// The running thread is about to use a file. An observer can make its call fail.
 impl Stepper {
     /// Returns the real file to open instead of `name`, if any.
-    pub(in crate::linux) fn on_open(&mut self, name: &[u8]) -> Result<Option<PathBuf>, Errno> {
+    pub(crate) fn on_open(&mut self, name: &[u8]) -> Result<Option<PathBuf>, Errno> {
         if self.observers.probes.awaits(self.task().process, name) {
             with_probes(self, Probes::start_java);
         }
@@ -209,17 +210,17 @@ impl Stepper {
         self.observers.agents.redirect_import(threads, language, &self.private, name)
     }
 
-    pub(in crate::linux) fn on_descriptor_use(&mut self, number: RawFd, kind: FileUse) -> Result<(), Errno> {
+    pub(crate) fn on_descriptor_use(&mut self, number: RawFd, kind: FileUse) -> Result<(), Errno> {
         gdb::screen_descriptor(self, number, kind)
     }
 
     /// For a call on names or attributes that the kernel is about to run.
-    pub(in crate::linux) fn on_path_use(&mut self, call: &Call, targets: &[Target]) -> Result<(), Errno> {
+    pub(crate) fn on_path_use(&mut self, call: &Call, targets: &[Target]) -> Result<(), Errno> {
         gdb::screen_targets(self, call, targets)
     }
 
     /// For any other change to a real path.
-    pub(in crate::linux) fn on_file_change(&mut self, real: &Path) -> Result<(), Errno> {
+    pub(crate) fn on_file_change(&mut self, real: &Path) -> Result<(), Errno> {
         gdb::screen_change(self, real)
     }
 }
@@ -227,7 +228,7 @@ impl Stepper {
 /// The lives of threads and programs.
 impl Stepper {
     /// The running thread has created the thread or the process in `slot`.
-    pub(in crate::linux) fn on_clone(&mut self, slot: usize) {
+    pub(crate) fn on_clone(&mut self, slot: usize) {
         let (parent, child) = (self.task().process, self.tasks[&slot].process);
         if parent == child {
             self.observers.agents.add_thread(self.current, slot);
@@ -239,7 +240,7 @@ impl Stepper {
     }
 
     /// The running thread has named itself.
-    pub(in crate::linux) fn on_thread_named(&mut self) {
+    pub(crate) fn on_thread_named(&mut self) {
         let (observers, threads) = self.observed();
         if observers.agents.recognize_helper(threads) {
             self.on_switch();
@@ -247,7 +248,7 @@ impl Stepper {
     }
 
     /// The thread is still in the table.
-    pub(in crate::linux) fn on_thread_exits(&mut self, slot: usize) {
+    pub(crate) fn on_thread_exits(&mut self, slot: usize) {
         let (observers, threads) = self.observed();
         observers.holds.end_hold(threads, slot);
         observers.agents.remove_thread(slot);
@@ -257,7 +258,7 @@ impl Stepper {
     }
 
     /// A process has died or executed another program, but still has its threads.
-    pub(in crate::linux) fn on_program_ends(&mut self, process: i32) {
+    pub(crate) fn on_program_ends(&mut self, process: i32) {
         let (observers, threads) = self.observed();
         for slot in threads.slots_of(process) {
             observers.holds.end_hold(threads, slot);
@@ -267,14 +268,14 @@ impl Stepper {
     }
 
     /// It has lost its threads, apart from one that has executed a program.
-    pub(in crate::linux) fn on_program_ended(&mut self, process: i32) {
+    pub(crate) fn on_program_ended(&mut self, process: i32) {
         let (observers, threads) = self.observed();
         observers.agents.forget_program(threads, process);
         review_agents(self);
     }
 
     /// The memory of the running thread's new program is ready.
-    pub(in crate::linux) fn on_image_prepared(&mut self) {
+    pub(crate) fn on_image_prepared(&mut self) {
         if self.failure.is_none()
             && let Err(error) = begin_probes(self)
         {
@@ -283,7 +284,7 @@ impl Stepper {
     }
 
     /// The running thread is at the first instruction of a program, unless it has died on the way there.
-    pub(in crate::linux) fn on_program_loaded(&mut self) {
+    pub(crate) fn on_program_loaded(&mut self) {
         if self.observers.agents.is_wanted()
             && self.tasks.contains_key(&self.current)
             && let Err(error) = add_agent(self)

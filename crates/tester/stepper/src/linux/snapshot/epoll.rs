@@ -11,7 +11,7 @@ use libc::{EPOLL_CTL_ADD, EPOLL_CTL_DEL, EPOLLET, EPOLLONESHOT, POLLIN, POLLOUT,
 use super::{Table, number_in};
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
-use crate::linux::trace_error::TraceError;
+use crate::linux::kernel::trace_error::TraceError;
 use crate::shared::STATE;
 use crate::sys::{self, Descriptor, EpollEvent};
 

@@ -7,8 +7,9 @@ use std::os::fd::AsRawFd;
 use super::because;
 use super::files::Copier;
 use crate::host::tracee::Tracee;
-use crate::linux::sharing::private_pages;
-use crate::linux::{Stepper, area};
+use crate::linux::Stepper;
+use crate::linux::kernel::area;
+use crate::linux::kernel::sharing::private_pages;
 use crate::maps;
 use crate::shared::{BASE, STATE};
 

@@ -9,8 +9,8 @@ use ovid_sorted::SortedMap;
 use super::Table;
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
-use crate::linux::table::commands::{F_GETOWN_EX, F_GETSIG, F_SETOWN_EX, F_SETSIG};
-use crate::linux::trace_error::TraceError;
+use crate::linux::kernel::table::commands::{F_GETOWN_EX, F_GETSIG, F_SETOWN_EX, F_SETSIG};
+use crate::linux::kernel::trace_error::TraceError;
 use crate::sys::{self, Descriptor};
 
 impl Stepper {

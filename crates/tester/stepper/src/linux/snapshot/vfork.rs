@@ -5,10 +5,11 @@ use std::io;
 use super::{number_in, require};
 use crate::host::call::{self, Call};
 use crate::host::tracee::Tracee;
-use crate::linux::addresses::Landmarks;
-use crate::linux::switching::TRAP;
-use crate::linux::trace_error::TraceError;
-use crate::linux::{Stepper, arch};
+use crate::linux::Stepper;
+use crate::linux::kernel::addresses::Landmarks;
+use crate::linux::kernel::arch;
+use crate::linux::kernel::trace_error::TraceError;
+use crate::linux::scheduler::switching::TRAP;
 use crate::sys;
 
 /// Docker forbids `kcmp`, so this changes a word in one process and looks at the other.

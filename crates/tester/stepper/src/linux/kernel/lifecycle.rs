@@ -1,0 +1,211 @@
+//! Tells each part of the stepper when a thread begins or ends, and when a process executes a program or
+//! dies.
+
+use libc::c_int;
+use log::debug;
+
+use super::processes::Process;
+use super::robust;
+use super::threads::{State, Task, ThreadTable};
+use super::trace_error::TraceError;
+use crate::host::ProcessIds as _;
+use crate::host::tracee::Tracee;
+use crate::linux::Stepper;
+use crate::shared::costs::Price;
+use crate::shared::{NEVER, Phase, THREADS_MAX};
+
+impl Stepper {
+    pub(crate) fn threads(&self) -> ThreadTable<'_> {
+        ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current }
+    }
+
+    /// The running thread.
+    pub(crate) fn task(&self) -> &Task {
+        &self.tasks[&self.current]
+    }
+
+    pub(crate) fn task_mut(&mut self) -> &mut Task {
+        self.tasks.get_mut(&self.current).expect("a thread is running")
+    }
+
+    /// The running thread's process.
+    pub(crate) fn process(&self) -> &Process {
+        &self.processes[&self.task().process]
+    }
+
+    pub(crate) fn process_mut(&mut self) -> &mut Process {
+        self.processes.get_mut(self.tasks[&self.current].process).expect("a thread has a process")
+    }
+
+    pub(crate) fn process_of(&mut self, tracee: Tracee) -> Result<&mut Process, TraceError> {
+        self.processes.get_mut(self.ids.shown(tracee)).ok_or(TraceError::Died)
+    }
+
+    pub(crate) fn slots_of(&self, process: i32) -> impl Iterator<Item = usize> {
+        self.threads().slots_of(process)
+    }
+
+    pub(crate) fn has_free_slot(&self) -> bool {
+        self.tasks.len() < THREADS_MAX
+    }
+
+    /// Adds a thread that is ready to run, and returns its slot.
+    pub(crate) fn add_task(&mut self, task: Task, mask: u64) -> usize {
+        assert!(self.has_free_slot(), "the caller checks the number of threads");
+        assert_eq!(self.processes[&task.process].tracee, task.tracee, "a process has one kernel thread");
+        assert!(self.tasks.values().all(|other| other.id != task.id), "an id is never used twice");
+        let slot =
+            (0..).zip(self.tasks.keys()).position(|(free, &used)| free != used).unwrap_or(self.tasks.len());
+        assert!(!self.observers.delays(slot), "a hold ends with its thread");
+        let thread = self.shared.slot(slot);
+        thread.phase.set(Phase::READY);
+        thread.id.set(task.id);
+        thread.process.set(task.process);
+        thread.memory.set(task.process);
+        thread.mask.set(mask);
+        thread.priority.set(crate::shared::priority::FIRST);
+        thread.is_interpreted.set(self.shared.thread().is_interpreted.get());
+        let rounds = [&thread.polls, &thread.ready_polls, &thread.file_calls];
+        for field in [&thread.due_ns, &thread.cpu_ns, &thread.state_at_counter].into_iter().chain(rounds) {
+            field.set(0);
+        }
+        debug!("stepper: thread started id={} process={}", task.id, task.process);
+        self.signals.add_thread(slot, task.process);
+        self.tasks.insert(slot, task);
+        self.count_tasks();
+        slot
+    }
+
+    pub(crate) fn remove_task(&mut self, slot: usize) {
+        self.on_thread_exits(slot);
+        let Some(task) = self.tasks.remove(&slot) else { return };
+        self.shared.slot(slot).phase.set(Phase::READY);
+        self.shared.slot(slot).due_ns.set(NEVER);
+        self.signals.remove_thread(slot);
+        if let Some(process) = self.processes.get_mut(task.process)
+            && process.loaded == Some(slot)
+        {
+            process.loaded = None;
+        }
+        if task.id != task.process {
+            self.ids.remove(task.id);
+        }
+        self.count_tasks();
+    }
+
+    /// Ends a process as this signal would.
+    pub(crate) fn kill_process(&mut self, id: i32, signal: c_int) {
+        let Some(process) = self.processes.get_mut(id) else { return };
+        process.fatal_signal = Some(signal);
+        let tracee = process.tracee;
+        self.release_robust_mutexes(id);
+        tracee.kill();
+        while self.next_stop(tracee).is_ok() {}
+        assert!(
+            self.processes.get(id).is_none() || self.failure.is_some(),
+            "a killed process is reaped at once"
+        );
+    }
+
+    /// Call this before a process dies, while its memory still exists.
+    pub(crate) fn release_robust_mutexes(&self, process: i32) {
+        for task in self.tasks.values().filter(|task| task.process == process) {
+            robust::release(task.tracee, task.robust_list, task.id);
+        }
+    }
+
+    pub(crate) fn died(&mut self, tracee: Tracee, status: c_int) {
+        if let Some(verdict) = self.watchdog.verdict() {
+            self.failure.get_or_insert(verdict);
+        }
+        self.host.forget(tracee);
+        self.shared_words.forget(tracee);
+        let id = self.ids.shown(tracee);
+        let Some(process) = self.processes.get(id) else { return };
+        assert_eq!(process.tracee, tracee, "the ids agree with the processes");
+        debug!("stepper: process died id={id} status={status:#x}");
+        self.note_unmet_need(id, status);
+        self.on_program_ends(id);
+        for slot in self.slots_of(id).collect::<Vec<_>>() {
+            self.remove_task(slot);
+        }
+        assert!(self.tasks.values().all(|task| task.tracee != tracee), "no thread outlives its process");
+        self.on_program_ended(id);
+        let signals = self.processes.remove(id, status, |parent| self.signals.discards_zombies(parent));
+        self.signals.remove_process(id);
+        self.forget_files(tracee, ..);
+        self.descriptors.close(tracee, ..);
+        // A later process can have the same id.
+        self.update_routes();
+        self.ids.remove(id);
+        self.storage.remove_process(id);
+        self.announce_processes();
+        self.aio.forget(tracee);
+        self.detach_all(id);
+        self.semaphores.undo(id);
+        self.timers.remove_process(id);
+        self.release_vfork_parent(id);
+        self.wake_changed_futexes(id);
+        for (receiver, info) in signals {
+            self.post(receiver, None, info);
+        }
+        if self.has_root() && self.processes.first() == Some(id) {
+            // A container ends with its main process.
+            for other in self.processes.ids().collect::<Vec<_>>() {
+                self.kill_process(other, libc::SIGKILL);
+            }
+        }
+    }
+
+    /// Handles an `execve`, after which the calling thread is the only one and has the id of its process.
+    pub(crate) fn executed(&mut self, tracee: Tracee) {
+        let id = self.task().process;
+        let caller = self.current;
+        assert_eq!(self.task().tracee, tracee, "only the running thread can execute a program");
+        assert!(matches!(self.task().state, State::Free), "a thread that waits executes nothing");
+        self.on_program_ends(id);
+        let others: Vec<_> = self.slots_of(id).filter(|&slot| slot != caller).collect();
+        for slot in others {
+            self.remove_task(slot);
+        }
+        debug!("stepper: program executed process={id}");
+        let old = self.task().id;
+        let credentials = self.task_mut().credentials.take();
+        *self.task_mut() =
+            Task { priorities: self.task().priorities, credentials, ..Task::new(id, id, tracee) };
+        if old != id {
+            self.ids.remove(old);
+        }
+        self.shared.slot(caller).id.set(id);
+        self.shared.slot(caller).memory.set(id);
+        self.process_mut().executed();
+        self.signals.executed(id);
+        self.timers.executed(id);
+        self.storage.note_execution(id);
+        self.host.forget(tracee);
+        self.shared_words.forget(tracee);
+        self.forget_files(tracee, ..);
+        self.descriptors.retain(tracee, |number| tracee.inode(number).is_some());
+        self.aio.forget(tracee);
+        self.release_vfork_parent(id);
+        self.shared.add_backlog(Price::Process);
+        self.on_program_ended(id);
+        self.prepare_image(tracee);
+        self.on_program_loaded();
+    }
+
+    fn release_vfork_parent(&mut self, child: i32) {
+        for (&slot, task) in &mut self.tasks {
+            task.state.release_attached(child);
+            if matches!(task.state, State::Vforked(awaited) if awaited == child) {
+                task.state = State::Free;
+                self.shared.slot(slot).due_ns.set(0);
+            }
+        }
+    }
+
+    fn count_tasks(&self) {
+        self.shared.alive.set(self.tasks.len());
+        self.shared.slots_used.set(self.tasks.last_key_value().map_or(0, |(&slot, _)| slot + 1));
+    }
+}

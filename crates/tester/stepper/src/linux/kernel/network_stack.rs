@@ -1,0 +1,290 @@
+//! What all sockets and channels of a program share: the network, the table of channels, and their
+//! [`mailboxes`](crate::shared::mailboxes).
+//!
+//! **Invariant.** After [`Stack::renew_mailboxes`], each mailbox is exact or empty. A socket changes only by
+//! a call of the program, which marks it as stale, or with a wake.
+
+use std::cell::{OnceCell, RefCell, RefMut};
+use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
+
+use super::area::Area;
+use crate::Files;
+use crate::channels::{Channels, Id, Kind, News};
+use crate::net::{DRAINED, FAILED, Network, SocketId, State};
+use crate::shared::mailboxes::{BUFFER_BYTES, Mailbox, SOCKETS_MAX};
+
+pub(crate) struct Stack {
+    /// Only a server has one.
+    pub(crate) network: Option<Rc<dyn Network>>,
+    /// Takes the place of the network once its answers are recorded.
+    recorder: OnceCell<Box<dyn Network>>,
+    files: Files,
+    /// The number by which the files know the program.
+    pub(crate) program: u64,
+    shared: Area,
+    table: RefCell<Table>,
+}
+
+#[derive(Clone, Default)]
+struct Table {
+    indexes: SortedMap<Source, u32>,
+    /// The owners of the mailboxes from 1 on.
+    owners: Vec<Option<Owner>>,
+    free: Vec<u32>,
+    stale: Vec<u32>,
+    /// Whether a wait on sockets may have ended.
+    has_news: bool,
+    /// The mailboxes that have got a part of the inbox, and the end of the last part.
+    lent: Vec<u32>,
+    lent_bytes: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Source {
+    Socket(SocketId),
+    Channel(Id),
+}
+
+#[derive(Clone, Copy)]
+struct Owner {
+    id: Source,
+    is_blocking: bool,
+    is_stale: bool,
+}
+
+impl Stack {
+    pub(crate) fn new(network: Option<Box<dyn Network>>, files: Files, program: u64, shared: Area) -> Self {
+        Self {
+            network: network.map(Rc::from),
+            recorder: OnceCell::new(),
+            files,
+            program,
+            shared,
+            table: RefCell::default(),
+        }
+    }
+
+    /// All arguments must be copies of its own.
+    pub(crate) fn duplicate(&self, network: Option<Box<dyn Network>>, files: Files, shared: Area) -> Self {
+        assert_eq!(network.is_some(), self.network.is_some(), "the copy of a server needs a network");
+        let copy = Self::new(network, files, self.program, shared);
+        copy.table.replace(self.table.borrow().clone());
+        copy
+    }
+
+    pub(crate) fn network(&self) -> &dyn Network {
+        self.try_network().expect("only a server has network sockets")
+    }
+
+    pub(crate) fn try_network(&self) -> Option<&dyn Network> {
+        self.network.as_deref().map(|network| self.recorder.get().map_or(network, Box::as_ref))
+    }
+
+    #[cfg(feature = "gdb")]
+    pub(crate) fn intercept(&self, recorder: Box<dyn Network>) {
+        assert!(self.recorder.set(recorder).is_ok(), "a program is recorded only once");
+    }
+
+    pub(crate) fn channels(&self) -> RefMut<'_, Channels> {
+        self.files.channels()
+    }
+
+    /// The flags that a channel's mailbox has for its kind and its mode.
+    pub(crate) fn flags_of(&self, id: Id) -> u16 {
+        let channels = self.channels();
+        let kind = match channels.kind(id) {
+            Kind::Counter => Mailbox::COUNTER,
+            Kind::Pipe(_) => Mailbox::PIPE,
+            Kind::Socket(_) => Mailbox::UNIX,
+        };
+        kind | if channels.mode(id).is_nonblocking { 0 } else { Mailbox::BLOCKING }
+    }
+
+    /// The index of a socket's mailbox, which it gets now if it has none. `None` if all are in use.
+    pub(crate) fn mailbox_of(&self, id: Source, is_blocking: bool) -> Option<u32> {
+        let mut table = self.table.borrow_mut();
+        let index = table.indexes.get(&id).copied().or_else(|| table.add(id))?;
+        table.owner(index)?.is_blocking = is_blocking;
+        table.mark_stale(index);
+        Some(index)
+    }
+
+    pub(crate) fn mark_stale(&self, id: SocketId) {
+        let mut table = self.table.borrow_mut();
+        table.has_news = true;
+        if let Some(&index) = table.indexes.get(&Source::Socket(id)) {
+            table.mark_stale(index);
+        }
+    }
+
+    pub(crate) fn close(&self, id: SocketId) {
+        self.remove_mailbox(Source::Socket(id));
+        self.network().close(id);
+    }
+
+    fn remove_mailbox(&self, id: Source) {
+        let mut table = self.table.borrow_mut();
+        if let Some(index) = table.indexes.remove(&id) {
+            table.owners[index as usize - 1] = None;
+            table.free.push(index);
+            self.shared.mailboxes.mailbox(index).take();
+            self.shared.epolls.remove_socket(index);
+        }
+    }
+
+    /// The true events of a mailbox's owner. The index may be forged. All wakes must have been delivered.
+    pub(crate) fn events_of(&self, index: u32) -> u32 {
+        self.table.borrow_mut().owner(index).map_or(0, |owner| match owner.id {
+            Source::Socket(id) => (self.network().events(id) & !(DRAINED | FAILED)) as u32,
+            Source::Channel(id) => self.channels().events(id) as u32,
+        })
+    }
+
+    pub(crate) fn deliver_wakes(&self) {
+        for (id, events) in self.try_network().into_iter().flat_map(Network::take_wakes) {
+            self.wake(Source::Socket(id), events);
+        }
+        for (id, news) in self.channels().take_news(self.program) {
+            match news {
+                News::Changed(events) => self.wake(Source::Channel(id), events),
+                News::Closed => self.remove_mailbox(Source::Channel(id)),
+            }
+        }
+    }
+
+    pub(crate) fn note_news(&self) {
+        self.table.borrow_mut().has_news = true;
+    }
+
+    /// Whether a wait on sockets may have ended since the last call.
+    pub(crate) fn take_news(&self) -> bool {
+        self.deliver_wakes();
+        std::mem::take(&mut self.table.borrow_mut().has_news)
+    }
+
+    pub(crate) fn renew_mailboxes(&self) {
+        self.deliver_wakes();
+        let all = &self.shared.mailboxes;
+        let mut table = self.table.borrow_mut();
+        while table.lent.pop_if(|index| all.mailbox(*index).get().unread_bytes == 0).is_some() {}
+        if table.lent.is_empty() {
+            table.lent_bytes = 0;
+        }
+        while let Some(index) = table.stale.pop() {
+            let Some(owner) = table.owner(index) else { continue };
+            owner.is_stale = false;
+            let owner = *owner;
+            all.mailbox(index).set(match owner.id {
+                Source::Socket(id) => self.fill(&mut table, index, id, owner.is_blocking),
+                Source::Channel(id) => self.fill_for_channel(&mut table, index, id),
+            });
+        }
+    }
+
+    fn wake(&self, id: Source, events: i16) {
+        let mut table = self.table.borrow_mut();
+        table.has_news = true;
+        if let Some(&index) = table.indexes.get(&id) {
+            table.mark_stale(index);
+            self.shared.epolls.wake(index, (events as u16).into());
+        }
+    }
+
+    fn fill_for_channel(&self, table: &mut Table, index: u32, id: Id) -> Mailbox {
+        let awaits_room = |writer| {
+            table
+                .indexes
+                .get(&Source::Channel(writer))
+                .is_some_and(|&it| self.shared.epolls.is_watched_for_room(it))
+        };
+        let Some(loan) = self.channels().loan(id, awaits_room) else { return Mailbox::default() };
+        let mut mailbox = Mailbox {
+            flags: Mailbox::KNOWN | self.flags_of(id) | if loan.unread.is_some() { Mailbox::LENT } else { 0 },
+            events: self.channels().events(id) as u16,
+            room_bytes: loan.room_bytes as u32,
+            ..Mailbox::default()
+        };
+        if let Some(bytes) = loan.unread.filter(|bytes| !bytes.is_empty()) {
+            mailbox.unread_bytes = bytes.len() as u32;
+            mailbox.start = self.put_in_inbox(table, &bytes);
+            table.lent.push(index);
+        }
+        mailbox
+    }
+
+    fn fill(&self, table: &mut Table, index: u32, id: SocketId, is_blocking: bool) -> Mailbox {
+        let flags = Mailbox::KNOWN | if is_blocking { Mailbox::BLOCKING } else { 0 };
+        let mut mailbox = Mailbox { flags, ..Mailbox::default() };
+        let Some(loan) = self.network().loan(id) else {
+            let is_idle = self.network().events(id) == 0 && self.network().status(id).state == State::Listen;
+            return if is_idle { mailbox } else { Mailbox::default() };
+        };
+        mailbox.events = loan.events() as u16;
+        mailbox.room_bytes = loan.room_bytes.min(u32::MAX as usize) as u32;
+        if loan.unread_bytes <= LOAN_BYTES_MAX {
+            mailbox.flags |= Mailbox::LENT;
+            mailbox.unread_bytes = loan.unread_bytes as u32;
+        }
+        if mailbox.unread_bytes > 0 {
+            let (bytes, ..) =
+                self.network().receive(id, loan.unread_bytes, true).expect("it has unread bytes");
+            mailbox.start = self.put_in_inbox(table, &bytes);
+            table.lent.push(index);
+        }
+        mailbox
+    }
+
+    /// Returns where the bytes start. If the inbox is full, all earlier loans end.
+    fn put_in_inbox(&self, table: &mut Table, bytes: &[u8]) -> u32 {
+        let all = &self.shared.mailboxes;
+        if table.lent_bytes + bytes.len() > BUFFER_BYTES {
+            for index in table.lent.drain(..) {
+                all.mailbox(index).update(|it| Mailbox { flags: it.flags & !Mailbox::LENT, ..it });
+            }
+            table.lent_bytes = 0;
+        }
+        let start = table.lent_bytes;
+        for (cell, &byte) in all.inbox.part(start, bytes.len()).expect("a loan fits").iter().zip(bytes) {
+            cell.set(byte);
+        }
+        table.lent_bytes += bytes.len();
+        start as u32
+    }
+}
+
+impl Drop for Stack {
+    fn drop(&mut self) {
+        self.channels().remove_program(self.program);
+    }
+}
+
+impl Table {
+    fn add(&mut self, id: Source) -> Option<u32> {
+        if self.free.is_empty() && self.owners.len() + 1 < SOCKETS_MAX {
+            self.owners.push(None);
+            self.free.push(self.owners.len() as u32);
+        }
+        let index = self.free.pop()?;
+        let previous =
+            self.owners[index as usize - 1].replace(Owner { id, is_blocking: true, is_stale: false });
+        assert!(previous.is_none(), "a free mailbox has no owner");
+        self.indexes.insert(id, index);
+        Some(index)
+    }
+
+    fn owner(&mut self, index: u32) -> Option<&mut Owner> {
+        self.owners.get_mut((index as usize).checked_sub(1)?)?.as_mut()
+    }
+
+    fn mark_stale(&mut self, index: u32) {
+        if let Some(owner) = self.owner(index).filter(|owner| !owner.is_stale) {
+            owner.is_stale = true;
+            self.stale.push(index);
+        }
+    }
+}
+
+/// Copying more would cost as much as the stop that it saves.
+const LOAN_BYTES_MAX: usize = 16 << 10;

@@ -1,0 +1,484 @@
+//! Holds threads between two system calls, as a kernel does when it gives their CPU to something else.
+//!
+//! Each process with several threads has [`Places`] at which its threads trap. The others run while one is
+//! held there, and see whatever it has left half done. A run begins with one of the [`strategies`], which
+//! decides about every visit to its places. Other places trap now and then, for [`delays`].
+//!
+//! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may
+//! become an *ambush*: it waits until a rival traps, and then runs while that rival is held. In turn, the
+//! caller can *await* a hold, and time its next request or fault by it.
+//!
+//! **Invariants.**
+//! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
+//!   with the interpreter's lock (the GIL), and gives that up only where the interpreter chooses to.
+//! - Places change only at moments that do not depend on the guest or on the real clock.
+//! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold.
+
+mod delays;
+mod description;
+mod focus;
+mod gil;
+mod priorities;
+mod strategies;
+mod tending;
+mod unlock;
+
+use std::ops::Range;
+
+use libc::user_regs_struct;
+use ovid_sorted::SortedMap;
+
+use self::delays::Situation;
+use self::description::OTHERS_MAX;
+use self::gil::{Handover, gil_waiter};
+use self::priorities::Priorities;
+pub(crate) use self::tending::must_keep_places;
+use self::unlock::Contended;
+use super::places::Places;
+use super::visits::{Trap, Visit};
+use crate::host::call::Call;
+use crate::host::tracee::Tracee;
+use crate::linux::kernel::arch;
+use crate::linux::kernel::descriptors::Descriptors;
+use crate::linux::kernel::threads::ThreadTable;
+use crate::shared::Phase;
+use crate::shared::random::Random;
+use crate::{Hold, Preemption};
+
+#[derive(Clone)]
+pub(crate) struct Holds {
+    settings: Option<Preemption>,
+    /// Whether a debugger inside the program rules new holds out.
+    are_suspended: bool,
+    /// The number of the latest hold.
+    count: u64,
+    random: Random,
+    /// By process, from when its threads are first preempted.
+    places: SortedMap<i32, Places>,
+    /// A process that has just got its second thread.
+    newly_threaded: Option<i32>,
+    priorities: Priorities,
+    /// When the threads at the barriers continue.
+    barriers_end_ns: u64,
+    /// When the host will have earned back the time of its holds.
+    repaid_ns: u64,
+    /// How often a connection has opened or closed.
+    connection_events: u64,
+    /// Whether a request has arrived since the last step, and until when others are likely to follow it.
+    has_request: bool,
+    busy_until_ns: u64,
+    /// Whether the caller waits for the next hold.
+    is_awaited: bool,
+    /// By thread id.
+    contended: SortedMap<i32, Contended>,
+    /// By slot.
+    held: SortedMap<usize, Held>,
+    ended: Vec<Hold>,
+}
+
+/// What becomes of the running thread at a trap.
+pub(crate) enum Verdict {
+    Continues,
+    Held,
+    /// It depends on when the rivals can run. Update the waits, and call [`Holds::weigh_rivals`].
+    Open(Visit),
+}
+
+#[derive(Clone)]
+struct Held {
+    number: u64,
+    during_ns: Range<u64>,
+    visit: Visit,
+    kind: Kind,
+    gil: Option<Handover>,
+    /// The CPU times of the process's other threads at the start, by their ids.
+    others_ns: SortedMap<i32, u64>,
+    /// Where those threads were last seen meanwhile.
+    sightings: SortedMap<i32, String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Timed,
+    Ambush,
+    /// The thread is ready, and waits only for those that outrank it.
+    Switch,
+}
+
+impl Holds {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            settings: None,
+            are_suspended: false,
+            count: 0,
+            random: Random::new(seed),
+            places: SortedMap::new(),
+            newly_threaded: None,
+            priorities: Priorities::new(seed),
+            barriers_end_ns: 0,
+            repaid_ns: 0,
+            connection_events: 0,
+            has_request: false,
+            busy_until_ns: 0,
+            is_awaited: false,
+            contended: SortedMap::new(),
+            held: SortedMap::new(),
+            ended: Vec::new(),
+        }
+    }
+
+    pub(crate) fn is_held(&self, slot: usize) -> bool {
+        self.held.contains_key(&slot)
+    }
+
+    /// Whether the stepper must choose every turn.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.held.values().any(|held| held.gil.is_some())
+    }
+
+    /// The holds that have ended since the last call, and the number of the latest hold.
+    pub(crate) fn end_step(&mut self) -> (Vec<Hold>, u64) {
+        (std::mem::take(&mut self.ended), self.count)
+    }
+
+    pub(crate) fn unreported(&self, threads: ThreadTable<'_>) -> Vec<Hold> {
+        let unfinished = self.held.iter().map(|(&slot, held)| held.describe(threads, slot));
+        self.ended.iter().cloned().chain(unfinished).collect()
+    }
+
+    pub(crate) fn configure(&mut self, settings: Option<Preemption>) {
+        self.settings = settings;
+        if let Some(settings) = settings {
+            self.random = Random::new(self.random.number() ^ settings.seed);
+            self.priorities = Priorities::new(self.random.number());
+        }
+    }
+
+    pub(crate) fn reseed(&mut self, seed: u64) {
+        self.random = Random::new(seed);
+        self.priorities = Priorities::new(!seed);
+    }
+
+    pub(crate) fn set_count(&mut self, count: u64) {
+        self.count = count;
+    }
+
+    pub(crate) fn set_suspended(&mut self, are_suspended: bool) {
+        self.are_suspended = are_suspended;
+    }
+
+    pub(crate) fn expect_requests(&mut self) {
+        self.has_request = true;
+    }
+
+    /// Returns whether a hold is now awaited.
+    pub(crate) fn set_awaited(&mut self, threads: ThreadTable<'_>, is_awaited: bool) -> bool {
+        self.is_awaited = is_awaited
+            && self.longest_ns().is_some()
+            && threads.tasks.values().any(|task| self.has_places(task.process));
+        self.is_awaited
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// The processes whose places must be tended, and whether they must then be provoked.
+    pub(crate) fn begin_step(&mut self, threads: ThreadTable<'_>) -> (Vec<i32>, bool) {
+        let mut threaded = Vec::new();
+        if self.longest_ns().is_none() {
+            return (threaded, false);
+        }
+        for task in threads.tasks.values().filter(|task| task.id != task.process) {
+            if !threaded.contains(&task.process) {
+                threaded.push(task.process);
+            }
+        }
+        let has_request = std::mem::take(&mut self.has_request);
+        if has_request {
+            self.busy_until_ns = threads.now_ns() + WAIT_NS_MAX;
+        }
+        (threaded, has_request || self.is_awaited)
+    }
+
+    /// Call this before the turn of a thread that is new or has been held, and continues at `next`. Returns
+    /// whether the places of its process must be tended.
+    pub(crate) fn release(
+        &mut self,
+        threads: ThreadTable<'_>,
+        slot: usize,
+        next: u64,
+        is_signalled: bool,
+    ) -> bool {
+        let update = self.held.get(&slot).and_then(|held| held.visit.update.clone());
+        if self.held.get(&slot).is_some_and(|held| held.gil == Some(Handover::Requested)) {
+            return false;
+        }
+        let (tracee, was_held) = (threads[slot].tracee, self.is_held(slot));
+        self.end_hold(threads, slot);
+        match self.places.get_mut(&threads[slot].process) {
+            Some(places) if was_held => places.release(tracee, next),
+            Some(places) => places.keep(tracee),
+            None => {}
+        }
+        let Some((address, loaded)) = update.filter(|_| !is_signalled) else {
+            return self.longest_ns().is_some() && threads.rivals_of(slot).next().is_some();
+        };
+        // The instruction runs next, unless it has a new breakpoint. It stores what it would have, had it
+        // loaded before the hold.
+        if tracee.read(next, arch::BREAKPOINT.0.len()).is_ok_and(|code| code != arch::BREAKPOINT.0) {
+            let _ = tracee.write(address, &loaded);
+        }
+        false
+    }
+
+    /// Looks at a stop for SIGTRAP. If it is at a place, returns the registers with which the thread
+    /// continues.
+    pub(crate) fn reach_place(
+        &mut self,
+        threads: ThreadTable<'_>,
+        tracee: Tracee,
+    ) -> Option<(user_regs_struct, Verdict)> {
+        let places = self.places.get_mut(&threads.running().process)?;
+        let mut registers = tracee.registers()?;
+        let verdict = match places.visit(tracee, &mut registers, &self.random) {
+            Trap::Other => return None,
+            Trap::Passed => Verdict::Continues,
+            Trap::Place(visit) => self.consider_hold(threads, visit),
+        };
+        Some((registers, verdict))
+    }
+
+    /// Decides a [`Verdict::Open`]. Returns whether the running thread is held.
+    pub(crate) fn weigh_rivals(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
+        if let Some((strategy, place)) = visit.watched {
+            return self.follow_strategy(threads, visit, strategy, place);
+        }
+        let (slot, now_ns) = (threads.current, threads.now_ns());
+        let Some(timer_ns) = threads.rivals_of(slot).map(|it| threads.shared.slot(it).due_ns.get()).min()
+        else {
+            return false;
+        };
+        let is_busy = now_ns < self.busy_until_ns;
+        if let Some(duration_ns) = self.ambush_ns(now_ns)
+            && visit.is_own
+            // A request rarely meets the work of a timer.
+            && (visit.familiarity == 0 || is_busy && timer_ns < now_ns + duration_ns)
+            && self.repaid_ns < now_ns + WAIT_NS_MAX
+            && self.random.one_in(3)
+        {
+            self.begin_ambush(threads, visit, duration_ns);
+            return true;
+        }
+        let timer_ns = if gil_waiter(threads, slot, &visit).is_some() { 0 } else { timer_ns };
+        let situation = Situation {
+            visit: &visit,
+            left_ns: self.left_ns(now_ns, visit.is_rare()),
+            until_rival_ns: timer_ns.saturating_sub(now_ns),
+            is_busy,
+            is_any_held: !self.held.is_empty(),
+        };
+        let Some(duration_ns) = situation.choose_delay(&self.random) else { return false };
+        self.begin_hold(threads, visit, duration_ns);
+        true
+    }
+
+    /// Decides whether the running thread is held before its call returns. The guest answers none of the
+    /// calls that qualify.
+    pub(crate) fn holds_after(
+        &mut self,
+        threads: ThreadTable<'_>,
+        descriptors: &Descriptors,
+        call: &Call,
+        result: i64,
+    ) -> bool {
+        let is_held = self.longest_ns().is_some()
+            && (self.holds_at_unlock(threads, call, result)
+                || self.ambushes_after(threads, descriptors, call, result));
+        if is_held {
+            threads.shared.end_turn(Phase::RETURNING, result, threads.shared.thread().due_ns.get());
+        }
+        is_held
+    }
+
+    /// Reports a thread's hold, if it has one.
+    pub(crate) fn end_hold(&mut self, threads: ThreadTable<'_>, slot: usize) {
+        let Some(held) = self.held.remove(&slot) else { return };
+        let report = held.describe(threads, slot);
+        log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
+        self.ended.push(report);
+        if held.kind == Kind::Switch {
+            self.note_access(threads, &held.visit);
+        } else {
+            self.await_unlock(threads, slot, held);
+        }
+    }
+
+    /// `None` while no new hold may begin.
+    fn longest_ns(&self) -> Option<u64> {
+        let settings =
+            self.settings.filter(|it| self.count < it.count_max && self.ended.len() < HOLDS_PER_STEP_MAX)?;
+        (!self.are_suspended).then_some(settings.longest.as_nanos().min(LONGEST_NS_MAX) as u64)
+    }
+
+    /// The time that a hold may take now. Half of the budget is reserved for rare places and events, of which
+    /// several often follow each other.
+    fn left_ns(&self, now_ns: u64, is_rare: bool) -> u64 {
+        let longest_ns = self.longest_ns().unwrap_or(0);
+        let left_ns = (2 * longest_ns).saturating_sub(self.repaid_ns.saturating_sub(now_ns) / TIME_SHARE);
+        if is_rare { left_ns / 2 } else { left_ns.saturating_sub(longest_ns) }
+    }
+
+    /// How long an ambush may wait.
+    fn ambush_ns(&self, now_ns: u64) -> Option<u64> {
+        let duration_ns = self.left_ns(now_ns, true).min(WAIT_NS_MAX);
+        (duration_ns >= LONG_NS.start && self.held.is_empty()).then_some(duration_ns)
+    }
+
+    fn ambushes_after(
+        &mut self,
+        threads: ThreadTable<'_>,
+        descriptors: &Descriptors,
+        call: &Call,
+        result: i64,
+    ) -> bool {
+        let is_end = result == 0 || result == -i64::from(libc::ECONNRESET);
+        let place = match call.number() {
+            libc::SYS_accept | libc::SYS_accept4 if result >= 0 => "a new connection",
+            libc::SYS_connect | libc::SYS_getpeername if result == 0 => "a new connection",
+            libc::SYS_read | libc::SYS_recvfrom | libc::SYS_recvmsg if is_end => "the end of a connection",
+            _ => return false,
+        };
+        if !self.has_places(threads.running().process)
+            || self.focus().is_some_and(|it| it.is_exclusive && !it.covers(place))
+            || descriptors.socket(call.process, call.arguments()[0] as i32).is_none()
+        {
+            return false;
+        }
+        self.connection_events += 1;
+        let familiarity = self.connection_events / 32;
+        let duration_ns = self.ambush_ns(threads.now_ns());
+        let Some(duration_ns) = duration_ns.filter(|_| self.random.below(4 + 4 * familiarity) < 3) else {
+            return false;
+        };
+        let visit = Visit { place: place.to_owned(), is_own: true, familiarity, ..Visit::default() };
+        self.begin_ambush(threads, visit, duration_ns);
+        true
+    }
+
+    /// Decides whether the running thread is held at a place.
+    fn consider_hold(&mut self, threads: ThreadTable<'_>, visit: Visit) -> Verdict {
+        let (slot, id, process) = (threads.current, threads.running().id, threads.running().process);
+        let now_ns = threads.now_ns();
+        let mut ambush = None;
+        for (&other, held) in &mut self.held {
+            if other != slot && threads[other].process == process {
+                let has_room = held.sightings.len() < OTHERS_MAX || held.sightings.contains_key(&id);
+                held.sightings.extend((visit.is_own && has_room).then(|| (id, visit.place.clone())));
+                ambush =
+                    ambush.or((held.kind == Kind::Ambush && now_ns < held.during_ns.end).then_some(other));
+            }
+        }
+        if visit.watched.is_some() {
+            return Verdict::Open(visit);
+        } else if self.left_ns(now_ns, true) < BRIEF_NS.start || self.is_held(slot) {
+            return Verdict::Continues;
+        }
+        let is_held = match (ambush, self.focus()) {
+            (Some(ambush), _) => self.consider_strike(threads, ambush, visit),
+            _ if self.is_handing_over() => false,
+            (_, Some(focus)) if focus.covers(&visit.place) => {
+                self.consider_focused_hold(threads, visit, focus)
+            }
+            (_, Some(focus)) if focus.is_exclusive => false,
+            _ if self.is_awaited => self.consider_awaited_hold(threads, visit),
+            _ if self.is_strategy_busy(threads) => false,
+            _ => return Verdict::Open(visit),
+        };
+        if is_held { Verdict::Held } else { Verdict::Continues }
+    }
+
+    /// Decides whether the thread in the slot `ambush` takes the running thread's place.
+    fn consider_strike(&mut self, threads: ThreadTable<'_>, ambush: usize, visit: Visit) -> bool {
+        let now_ns = threads.now_ns();
+        let is_handing_over = self.held.iter().any(|(&other, it)| other != ambush && it.gil.is_some());
+        let strikes = visit.is_own && !is_handing_over && self.random.one_in(3);
+        if strikes {
+            // More rivals may be caught meanwhile, unless this one has the GIL.
+            self.shorten_ambush(threads, ambush, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
+            self.begin_hold(threads, visit, self.random.spread(LONG_NS).min(self.left_ns(now_ns, true)));
+        }
+        strikes
+    }
+
+    /// No other hold begins meanwhile, so the budget recovers.
+    fn consider_awaited_hold(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
+        let duration_ns = self.random.spread(AWAITED_NS).min(self.longest_ns().unwrap_or(0) / 2);
+        let is_chosen = visit.is_own
+            && self.left_ns(threads.now_ns(), true) >= duration_ns
+            && self.random.one_in(3 + visit.familiarity.min(20) / 2);
+        if is_chosen {
+            self.is_awaited = false;
+            self.begin_hold(threads, visit, duration_ns);
+        }
+        is_chosen
+    }
+
+    /// Ends the running thread's turn.
+    fn begin_hold(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) -> &mut Held {
+        let (slot, now_ns) = (threads.current, threads.now_ns());
+        assert!(!self.is_held(slot), "a thread has one hold at a time");
+        threads.shared.end_turn(Phase::READY, 0, now_ns + duration_ns);
+        self.contended.remove(&threads[slot].id);
+        if let Some(places) = self.places.get_mut(&threads[slot].process) {
+            places.keep(threads[slot].tracee);
+        }
+        self.count += 1;
+        self.repaid_ns = self.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
+        // A wait that began before the latest switch leads to no request.
+        let timeouts = 1 + u8::from(gil_waiter(threads, slot, &visit).is_some());
+        let held = Held {
+            number: self.count,
+            during_ns: now_ns..now_ns + duration_ns,
+            kind: Kind::Timed,
+            gil: (!visit.gil.is_empty()).then_some(Handover::Awaited(timeouts)),
+            visit,
+            others_ns: description::cpu_times_of_rivals(threads, slot),
+            sightings: SortedMap::new(),
+        };
+        self.held.entry(slot).or_insert(held)
+    }
+
+    fn begin_ambush(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) {
+        self.begin_hold(threads, visit, duration_ns).kind = Kind::Ambush;
+        self.provoke(threads, threads.running().process);
+    }
+
+    /// Lets the thread continue after a delay, and gives back the time that it has not used.
+    fn shorten_ambush(&mut self, threads: ThreadTable<'_>, slot: usize, delay_ns: u64) {
+        let during_ns = &mut self.held.get_mut(&slot).expect("an ambush is held").during_ns;
+        let old_end_ns = during_ns.end;
+        during_ns.end = old_end_ns.min(threads.now_ns() + delay_ns);
+        self.repaid_ns = self.repaid_ns.saturating_sub((old_end_ns - during_ns.end) * TIME_SHARE);
+        let thread = threads.shared.slot(slot);
+        // A thread that has given up the GIL may wait for something else by now.
+        if thread.due_ns.get() == old_end_ns && matches!(thread.phase.get(), Phase::READY | Phase::RETURNING)
+        {
+            thread.due_ns.set(during_ns.end);
+        }
+        if delay_ns == 0 {
+            self.end_hold(threads, slot);
+        }
+    }
+}
+
+/// Enough for the threads that can already run to finish their work.
+const BRIEF_NS: Range<u64> = 100_000..400_000;
+const LONG_NS: Range<u64> = 500_000..4_000_000;
+/// Enough for a request by way of another server, and often for a reply by way of several.
+const AWAITED_NS: Range<u64> = 4_000_000..16_000_000;
+/// How long a hold may wait for a rival.
+const WAIT_NS_MAX: u64 = 20_000_000;
+const LONGEST_NS_MAX: u128 = 3_600_000_000_000;
+const TIME_SHARE: u64 = 4;
+const HOLDS_PER_STEP_MAX: usize = 1000;

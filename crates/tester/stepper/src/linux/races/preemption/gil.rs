@@ -1,0 +1,54 @@
+//! Makes a held Python thread give up the interpreter's lock, by the interpreter's own protocol.
+
+use super::Holds;
+use crate::linux::kernel::threads::ThreadTable;
+use crate::linux::races::visits::Visit;
+use crate::shared::Phase;
+
+/// How far a held thread has come in giving up the GIL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handover {
+    /// A rival asks for the GIL when its wait times out, and so many waits have yet to. They end at once, as
+    /// they would with a short switch interval.
+    Awaited(u8),
+    /// The thread runs on until the interpreter switches, and the hold continues there.
+    Requested,
+}
+
+impl Holds {
+    /// Advances the handover of a GIL before a thread is chosen.
+    pub(crate) fn hand_over_gil(&mut self, threads: ThreadTable<'_>) {
+        let Some((&slot, held)) = self.held.iter().find(|(_, held)| held.gil.is_some()) else { return };
+        let now_ns = threads.now_ns();
+        let thread = threads.shared.slot(slot);
+        let next = match (held.gil, gil_waiter(threads, slot, &held.visit)) {
+            _ if now_ns >= held.during_ns.end => return self.end_hold(threads, slot),
+            (Some(Handover::Requested), _) => {
+                let has_switched = held.visit.gil.contains(&thread.futex.get().address);
+                if thread.phase.get() == Phase::RETURNING && has_switched {
+                    thread.due_ns.set(held.during_ns.end);
+                }
+                return;
+            }
+            (Some(Handover::Awaited(left)), Some(waiter)) if threads.shared.next_due() > now_ns => {
+                threads.shared.slot(if left == 0 { slot } else { waiter }).due_ns.set(0);
+                left.checked_sub(1).map_or(Handover::Requested, Handover::Awaited)
+            }
+            _ => return,
+        };
+        self.held.get_mut(&slot).expect("it was just found").gil = Some(next);
+    }
+}
+
+/// A thread that waits for the GIL of the one in `slot`.
+pub(super) fn gil_waiter(threads: ThreadTable<'_>, slot: usize, visit: &Visit) -> Option<usize> {
+    threads.slots_of(threads[slot].process).find(|&other| {
+        let thread = threads.shared.slot(other);
+        thread.phase.get() == Phase::ON_FUTEX
+            && thread.due_ns.get() <= threads.now_ns() + GIL_WAIT_NS_MAX
+            && visit.gil.contains(&thread.futex.get().address)
+    })
+}
+
+/// The default switch interval with a late wake-up. A program that has chosen a longer one keeps it.
+const GIL_WAIT_NS_MAX: u64 = 8_100_000;

@@ -1,0 +1,104 @@
+//! Keeps the [`Places`] of each process.
+//!
+//! Tending them takes three steps: [`Holds::arm_places`], the [`Errand`] that this may return, and
+//! [`Holds::arm_focus`].
+
+use std::path::PathBuf;
+
+use super::Holds;
+use crate::host::tracee::Tracee;
+use crate::host::view::View;
+use crate::linux::kernel::threads::{State, ThreadTable};
+use crate::linux::races::places::Places;
+use crate::linux::races::visits::Errand;
+
+impl Holds {
+    pub(crate) fn lacks_places(&self, process: i32) -> bool {
+        !self.places.contains_key(&process)
+    }
+
+    /// `executable` is as for [`Places::of`].
+    pub(crate) fn find_places(
+        &mut self,
+        process: i32,
+        tracee: Tracee,
+        view: &View,
+        executable: &(PathBuf, PathBuf),
+    ) {
+        let places =
+            Places::of(tracee, view, executable, self.focus(), |is_go| self.interest(is_go), &self.random);
+        self.add_places(process, places);
+    }
+
+    /// Call this when a process has started a thread, with which the parent can race at once.
+    pub(crate) fn note_thread(&mut self, process: i32) {
+        if let Some(places) = self.places.get_mut(&process) {
+            places.note_thread();
+        } else if self.longest_ns().is_some() {
+            self.newly_threaded = Some(process);
+        }
+    }
+
+    /// A process whose places must be tended before any of its threads continues.
+    pub(crate) fn take_newly_threaded(&mut self) -> Option<i32> {
+        self.newly_threaded.take()
+    }
+
+    fn add_places(&mut self, process: i32, places: Places) {
+        let old = self.places.insert(process, places);
+        assert!(old.is_none(), "a program's places are found or inherited once");
+    }
+
+    pub(crate) fn arm_places(
+        &mut self,
+        threads: ThreadTable<'_>,
+        process: i32,
+        tracee: Tracee,
+    ) -> Option<Errand> {
+        self.places.get_mut(&process)?.tend(threads, tracee, &self.random)
+    }
+
+    /// Completes an [`Errand::Map`], during which the process may have died.
+    pub(crate) fn install_places(&mut self, process: i32, tracee: Tracee, is_mapped: bool) {
+        let focus = self.focus();
+        if let Some(places) = self.places.get_mut(&process) {
+            places.install(tracee, is_mapped, &self.random, focus);
+        }
+    }
+
+    pub(crate) fn provoke(&mut self, threads: ThreadTable<'_>, process: i32) {
+        if !must_keep_places(threads, process)
+            && let Some(slot) = threads.slots_of(process).next()
+            && let Some(places) = self.places.get_mut(&process)
+        {
+            places.provoke(threads[slot].tracee, &self.random);
+        }
+    }
+
+    /// A child has its parent's memory, with the breakpoints.
+    pub(crate) fn inherit_places(&mut self, parent: i32, child: i32) {
+        if let Some(places) = self.places.get(&parent) {
+            self.add_places(child, places.clone());
+        }
+    }
+
+    pub(crate) fn forget_places(&mut self, process: i32) {
+        self.places.remove(&process);
+    }
+
+    /// By process.
+    #[cfg(feature = "gdb")]
+    pub(crate) fn originals(&self) -> Vec<(i32, crate::linux::races::places::Originals)> {
+        self.places.iter().map(|(&id, places)| (id, places.originals())).collect()
+    }
+
+    pub(super) fn has_places(&self, process: i32) -> bool {
+        self.places.get(&process).is_some_and(Places::exist)
+    }
+}
+
+/// A trap would make an idle loop look as if it made progress, and the child of a `vfork` may not know the
+/// places.
+pub(crate) fn must_keep_places(threads: ThreadTable<'_>, process: i32) -> bool {
+    threads.slots_of(process).any(|slot| matches!(threads[slot].state, State::Parked(_) | State::Vforked(_)))
+}

@@ -1,0 +1,69 @@
+//! What the [`places`](super::places) and the [holds](super::preemption) tell each other.
+
+#![cfg_attr(
+    not(all(target_arch = "x86_64", feature = "preemption")),
+    expect(dead_code, reason = "there are no places")
+)]
+
+use std::ops::Range;
+
+use crate::{Notice, Strategy};
+
+/// What the stepper must do for the places of a process, which cannot run it or reach the user themselves.
+pub(crate) enum Errand {
+    Tell(Notice),
+    /// Map memory for code and data at exactly these addresses.
+    Map(Range<u64>),
+}
+
+/// The places that should trap at every visit.
+#[derive(Clone, Copy)]
+pub(crate) struct Interest {
+    pub(crate) strategy: Strategy,
+    pub(crate) seed: u64,
+    /// A place is among them with a chance of its weight in so many.
+    pub(crate) odds: u64,
+    /// They are watched for so many visits. A large program would spend them all on its start, so it gets as
+    /// many again once `second_start` of its functions have run.
+    pub(crate) visits: u64,
+    pub(crate) second_start: u64,
+}
+
+/// What a stop for SIGTRAP means.
+pub(crate) enum Trap {
+    /// It has nothing to do with the places.
+    Other,
+    /// The thread simply continues.
+    Passed,
+    Place(Visit),
+}
+
+/// A thread at a place where it can be held.
+#[derive(Clone, Default)]
+pub(crate) struct Visit {
+    /// The source line, if it is known.
+    pub(crate) place: String,
+    /// Whether it counts as the program's own code. A library's gets fewer holds.
+    pub(crate) is_own: bool,
+    /// Whether it is in an installed package of Python, which counts as own code for the schedule.
+    pub(crate) is_in_package: bool,
+    /// 0 for a rare place. It grows with the square root of the earlier visits.
+    pub(crate) familiarity: u64,
+    /// If the place is one of an [`Interest`], the strategy and the address.
+    pub(crate) watched: Option<(Strategy, u64)>,
+    /// At a watched place, the memory that the instruction uses, or the first argument of its call.
+    pub(crate) target: Option<u64>,
+    /// The address and the value of the memory that the next instruction updates without a lock.
+    pub(crate) update: Option<(u64, Vec<u8>)>,
+    /// The memory that contains the GIL, if the thread has one.
+    pub(crate) gil: Range<u64>,
+    /// How often the thread has woken another one since it was at the place.
+    pub(crate) wakes: u8,
+}
+
+impl Visit {
+    /// Whether the place is in the program's own code, and has hardly ever been reached.
+    pub(crate) fn is_rare(&self) -> bool {
+        self.is_own && self.familiarity == 0
+    }
+}

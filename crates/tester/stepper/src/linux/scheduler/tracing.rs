@@ -1,0 +1,415 @@
+//! Gives a thread its turn, and follows its process from stop to stop.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use libc::c_int;
+use log::{debug, trace};
+
+use super::spinning::Pursuit;
+use super::switching::{TAMPERED, TRAP, is_in_guest};
+use crate::Error;
+use crate::host::call::{self, Call};
+use crate::host::injection::BOUNDARY;
+use crate::host::tracee::{Errno, Tracee};
+use crate::linux::Stepper;
+use crate::linux::kernel::threads::{Action, State, Turn, Wake};
+use crate::linux::kernel::trace_error::TraceError;
+use crate::linux::kernel::{arch, missing, table};
+use crate::shared::costs::Price;
+use crate::shared::{NEVER, Phase, STATE, Shared, quick};
+
+/// How far a thread runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resumption {
+    /// For one instruction.
+    Step,
+    /// To the entry or the exit of its current call.
+    ToBoundary,
+    Free,
+}
+
+impl Stepper {
+    /// Runs a thread, and then the threads that the guest switches to, until the stepper has to choose.
+    pub(crate) fn run(&mut self, slot: usize, is_signalled: bool) {
+        #[expect(clippy::disallowed_methods, reason = "only the report on a slow run uses it")]
+        let began = Instant::now();
+        if let Err(error) = self.take_turn(slot, is_signalled) {
+            // A death or a failure has been recorded where it was noticed.
+            debug!("stepper: turn cut short slot={slot}: {error}");
+        }
+        if let Some(task) = self.tasks.get_mut(&self.current) {
+            task.real_time += began.elapsed();
+        }
+    }
+
+    fn take_turn(&mut self, slot: usize, is_signalled: bool) -> Result<(), TraceError> {
+        let is_free = self.tasks.get(&slot).is_some_and(|task| matches!(task.state, State::Free));
+        if is_free && (self.shared.slot(slot).phase.get() == Phase::READY || self.observers.delays(slot)) {
+            self.on_release(slot, is_signalled);
+        }
+        let (due_ns, result) = (self.shared.slot(slot).due_ns.get(), self.shared.slot(slot).result.get());
+        let Some(task) = self.tasks.get_mut(&slot) else { return Err(self.tampered()) };
+        let tracee = task.tracee;
+        let state = std::mem::take(&mut task.state);
+        let phase = self.shared.begin_turn(slot);
+        let now_ns = self.shared.clock.now();
+        trace!("stepper: turn begins thread={} now_ns={now_ns} signalled={is_signalled}", task.id);
+        self.current = slot;
+        self.ids.set_caller(task.id);
+        self.on_switch();
+        self.signals.set_temporary_mask(None);
+        let is_loaded = self.process().at_call_of == Some(slot);
+        self.switch_to(tracee)?;
+        let call = Call { tracee, process: tracee, registers: self.saved_registers(slot) };
+        let was_parked = matches!(state, State::Parked(_));
+        let is_due = matches!(&state, State::Parked(it) if !is_signalled && it.deadline_ns.is_some_and(|at| at <= now_ns));
+        if let State::Syncing(barrier) = state {
+            self.storage.files.table().end_sync(barrier);
+        }
+        let turn = match (state, phase) {
+            (State::Waiting(wait), _) => {
+                let otherwise = if is_signalled { Wake::Signal } else { Wake::Timeout };
+                let call = wait.call;
+                let wake = if self.is_over(slot, &wait) { Wake::Ready } else { otherwise };
+                if !is_loaded {
+                    self.load(&call)?;
+                }
+                let action = self.end_wait(*wait, wake);
+                self.apply(&call, action)
+            }
+            (_, Phase::READY) => self.continue_at(tracee, call.registers),
+            (_, Phase::ENTERING) if is_signalled => self.continue_at(tracee, call.rewound()),
+            (_, Phase::ENTERING) => {
+                self.load(&call)?;
+                self.handle(&call)
+            }
+            (_, Phase::SLEEPING | Phase::ON_FUTEX) if due_ns > now_ns => {
+                let Errno(errno) =
+                    Self::interrupt_quick_wait(&call, (due_ns != NEVER).then(|| due_ns - now_ns));
+                self.return_from(&call, -i64::from(errno))
+            }
+            _ => self.return_from(&call, result),
+        };
+        if turn? == Turn::Continues {
+            let pursuit = self.begin_pursuit(was_parked, is_due);
+            self.follow(tracee, pursuit, false)?;
+        }
+        Ok(())
+    }
+
+    /// Follows the running thread until its turn ends, or until it halts for a debugger.
+    pub(crate) fn follow(
+        &mut self,
+        tracee: Tracee,
+        mut pursuit: Pursuit,
+        mut is_same_stretch: bool,
+    ) -> Result<(), TraceError> {
+        while self.failure.is_none() {
+            if !is_same_stretch {
+                self.watchdog.watch(tracee, self.slice_of(self.task().spin));
+                self.publish();
+                self.progress.resumed_at_ns = self.shared.clock.now();
+            }
+            if pursuit.is_probing() {
+                self.shared.context_address.set(0);
+            }
+            let how = self.prepare_resumption(tracee, &mut pursuit);
+            let Some(status) = self.on_resumption(tracee, how, &mut pursuit)? else { return Ok(()) };
+            if status >> 16 != libc::PTRACE_EVENT_EXEC {
+                pursuit.restore(tracee);
+            }
+            self.catch_up(tracee)?;
+            self.sample_usage();
+            if self.program.cancel.load(Ordering::Relaxed) {
+                self.failure = Some(Error::Cancelled);
+                break;
+            }
+            if self.place_at_stop(tracee, status)? || self.on_stop(tracee, status) {
+                is_same_stretch = true;
+                continue;
+            }
+            let handled = match status >> 8 {
+                libc::SIGTRAP => self.handle_trap(tracee, &mut pursuit)?,
+                libc::SIGSTOP => Some(self.interrupted(tracee, &mut pursuit)),
+                _ => None,
+            };
+            is_same_stretch = handled.is_some();
+            let turn = match (handled, status >> 16) {
+                (Some(turn), _) => turn,
+                (_, libc::PTRACE_EVENT_SECCOMP) => {
+                    let call =
+                        tracee.registers().map(|registers| Call { tracee, process: tracee, registers });
+                    if let Some(call) = call.filter(|it| missing::is_watched(&self.program, it.number())) {
+                        self.fail_probe(&call);
+                        is_same_stretch = true;
+                        continue;
+                    }
+                    self.end_pursuit(&pursuit);
+                    // If the process was killed, the next wait reports that.
+                    call.map_or(Ok(Turn::Continues), |call| self.enter_call(call))?
+                }
+                (_, libc::PTRACE_EVENT_EXEC) => {
+                    self.executed(tracee);
+                    Turn::Continues
+                }
+                (_, 0) if status >> 8 == BOUNDARY => {
+                    self.host.leave(tracee);
+                    self.progress.is_kernel_due = false;
+                    Turn::Continues
+                }
+                (_, 0) => self.handle_signal(tracee, &mut is_same_stretch)?,
+                _ => Turn::Continues,
+            };
+            if turn == Turn::Ends || self.has_exited() {
+                return Ok(());
+            }
+            if !is_same_stretch {
+                pursuit = self.begin_pursuit(false, false);
+            }
+        }
+        Err(TraceError::Failed)
+    }
+
+    fn prepare_resumption(&self, tracee: Tracee, pursuit: &mut Pursuit) -> Resumption {
+        let is_in_call = self.host.is_in_call(tracee);
+        if !is_in_call && pursuit.single_steps(tracee) {
+            return Resumption::Step;
+        }
+        pursuit.set_breakpoint(tracee);
+        if is_in_call || self.observers.need_boundary(self.current) {
+            Resumption::ToBoundary
+        } else {
+            Resumption::Free
+        }
+    }
+
+    /// Resumes the running thread, and returns the status of its next stop.
+    pub(crate) fn run_to_stop(&mut self, tracee: Tracee, how: Resumption) -> Result<c_int, TraceError> {
+        let process = self.process_mut();
+        assert_eq!(process.tracee, tracee, "only the running thread's process runs freely");
+        assert!(process.at_call_of.is_none(), "the kernel never runs the call of a waiting thread");
+        process.is_at_entry = false;
+        match how {
+            Resumption::Step => tracee.single_step(),
+            Resumption::ToBoundary => tracee.resume_to_call_boundary(),
+            Resumption::Free => tracee.resume(0),
+        }
+        self.next_stop(tracee)
+    }
+
+    /// Handles a stop for SIGTRAP, unless it is the program's own.
+    fn handle_trap(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Result<Option<Turn>, TraceError> {
+        let Some(turn) = self.on_trap(tracee)? else { return Ok(self.trapped(tracee, pursuit)) };
+        pursuit.abandon_probe();
+        Ok(Some(turn))
+    }
+
+    /// Finds out which thread the guest has switched to, and checks that it could have done so.
+    fn catch_up(&mut self, tracee: Tracee) -> Result<(), TraceError> {
+        let slot = self.shared.current.get();
+        let Some(task) = self.tasks.get(&slot) else { return Err(self.tampered()) };
+        if task.tracee != tracee
+            || !matches!(task.state, State::Free)
+            || self.shared.clock.now() < self.progress.resumed_at_ns
+        {
+            return Err(self.tampered());
+        }
+        self.current = slot;
+        self.ids.set_caller(task.id);
+        self.on_switch();
+        self.process_mut().loaded = Some(slot);
+        Ok(())
+    }
+
+    fn tampered(&mut self) -> TraceError {
+        self.fail(TAMPERED);
+        TraceError::Failed
+    }
+
+    fn enter_call(&mut self, mut call: Call) -> Result<Turn, TraceError> {
+        self.process_mut().is_at_entry = true;
+        if *call::pc(&mut call.registers) == TRAP + arch::TRAP_CALL_END {
+            // The guest has saved all threads.
+            self.process_mut().saved_last = self.process_mut().loaded.take();
+            return Ok(Turn::Ends);
+        }
+        trace!("stepper: stop call={}", table::name(call.number()));
+        self.finish_traps(&call)?;
+        self.on_call_entered(&call);
+        if self.program.patches_calls
+            && !self.observers.need_original_code()
+            && quick::is_worth_patching(call.number(), call.arguments())
+        {
+            self.count_site(&call)?;
+        }
+        if self.shared.is_admitted.get() {
+            return self.handle(&call);
+        }
+        let is_admitted = self.on_admission(&call).unwrap_or_else(|| {
+            let is_unobservable =
+                self.observers.own_call(self.threads(), &call) || self.is_unobservable(&call);
+            self.shared.admit(call.number(), is_unobservable && !self.streams.is_full())
+        });
+        if is_admitted {
+            return self.handle(&call);
+        }
+        self.apply(&call, Ok(Action::Yield))
+    }
+
+    fn handle(&mut self, call: &Call) -> Result<Turn, TraceError> {
+        let action = self.on_call_admitted(call).unwrap_or_else(|| self.dispatch(call));
+        self.shared.clock.refill_budget();
+        self.apply(call, action)
+    }
+
+    /// Carries out the decision about a call.
+    fn apply(&mut self, call: &Call, action: Result<Action, Errno>) -> Result<Turn, TraceError> {
+        if self.has_exited() {
+            return Ok(Turn::Ends);
+        }
+        self.progress.is_kernel_due =
+            matches!(action, Ok(Action::Pass | Action::Resume)) && self.process().is_at_entry;
+        match action {
+            Ok(Action::Pass) => self.pass(call),
+            Ok(Action::Resume) => {}
+            Ok(Action::Return(value)) if self.on_call_answered(call, value) => return Ok(Turn::Ends),
+            Err(Errno(errno)) if self.on_call_answered(call, -i64::from(errno)) => return Ok(Turn::Ends),
+            Ok(Action::Return(value)) => return self.return_from(call, value),
+            Err(Errno(errno)) => return self.return_from(call, -i64::from(errno)),
+            Ok(Action::Jump(registers)) => return self.continue_at(call.tracee, *registers),
+            Ok(Action::Yield) => {
+                self.on_yield();
+                self.save_registers(self.current, &call.registers);
+                return Ok(Turn::Ends);
+            }
+            Ok(Action::Wait(mut wait)) => {
+                wait.closes = self.descriptors.closes();
+                if let Some(wake) = self.wake_now(&mut wait) {
+                    if wake == Wake::Timeout {
+                        self.shared.charge_poll();
+                    }
+                    let action = self.end_wait(*wait, wake);
+                    return self.apply(call, action);
+                }
+                if !wait.is_retry {
+                    self.shared.add_backlog(Price::Switch);
+                }
+                self.shared.note_progress();
+                assert_eq!(wait.call.tracee, self.task().tracee, "a thread waits in its own call");
+                self.task_mut().state = State::Waiting(wait);
+                self.process_mut().at_call_of = self.process().is_at_entry.then_some(self.current);
+                return self.apply(call, Ok(Action::Yield));
+            }
+        }
+        self.on_call_passed(call.tracee);
+        let never_returns = [libc::SYS_execve, libc::SYS_execveat, libc::SYS_exit, libc::SYS_exit_group]
+            .contains(&call.number());
+        if never_returns || !self.is_signalled(self.current, None) {
+            return Ok(if self.has_exited() { Turn::Ends } else { Turn::Continues });
+        }
+        // The handler runs as soon as the call returns.
+        let result = if self.process().is_at_entry { self.complete(call) } else { call::result(call.tracee) };
+        self.host.finish(call.tracee);
+        self.progress.is_kernel_due = false;
+        self.return_from(call, result.ok_or(TraceError::Died)?)
+    }
+
+    /// Handles a stop for a signal of the kernel.
+    fn handle_signal(&mut self, tracee: Tracee, is_same_stretch: &mut bool) -> Result<Turn, TraceError> {
+        let (fault, Some(mut registers)) = (self.take_kernel_signal(tracee), tracee.registers()) else {
+            return Ok(if self.has_exited() { Turn::Ends } else { Turn::Continues });
+        };
+        let Some(fault) = fault else {
+            *is_same_stretch = is_in_guest(registers) || !self.is_signalled(self.current, None);
+            if *is_same_stretch {
+                return Ok(Turn::Continues);
+            }
+            return self.continue_at(tracee, registers);
+        };
+        if (STATE..STATE + size_of::<Shared>() as u64).contains(call::sp(&mut registers)) {
+            // The guest has followed a bad pointer in the thread's call.
+            self.shared.clock.refill_budget();
+            self.process_mut().loaded = None;
+            let call = Call { tracee, process: tracee, registers: self.saved_registers(self.current) };
+            self.switch_to(tracee)?;
+            return self.return_from(&call, -i64::from(libc::EFAULT));
+        }
+        if self.ends_go_round(tracee, &registers) {
+            return Ok(Turn::Ends);
+        } else if self.emulate_instruction(tracee, &mut registers) {
+            self.continue_at(tracee, registers)?;
+        } else if self.on_fault(fault.signal()) {
+            *is_same_stretch = true;
+            return Ok(Turn::Continues);
+        } else {
+            self.raise_fault(tracee, registers, fault)?;
+        }
+        // A loop of faults makes no call at which the turn could end.
+        if (self.is_step_over() || self.shared.is_in_the_way())
+            && let Some(registers) = tracee.registers()
+        {
+            self.save_registers(self.current, &registers);
+            return Ok(Turn::Ends);
+        }
+        Ok(Turn::Continues)
+    }
+
+    /// Whether the running thread is gone.
+    fn has_exited(&self) -> bool {
+        !self.tasks.contains_key(&self.current)
+    }
+
+    /// Lets the kernel run a call from its seccomp stop. Returns its result, or `None` if the process died.
+    pub(crate) fn complete(&mut self, call: &Call) -> Option<i64> {
+        if self.host.has_late_entry {
+            self.finish_call(call.tracee).ok()?;
+        }
+        self.finish_call(call.tracee).ok()?;
+        call::result(call.tracee)
+    }
+
+    /// Runs another call in place of `call`, and gives `call` its result. Returns that, unless the process
+    /// died.
+    pub(crate) fn run_instead(&mut self, call: &Call, number: i64, arguments: [u64; 6]) -> Option<i64> {
+        call.replace(number, arguments);
+        let result = self.complete(call)?;
+        call.finish(result);
+        Some(result)
+    }
+
+    /// Resumes a process until the next entry or exit of a call.
+    pub(crate) fn finish_call(&mut self, tracee: Tracee) -> Result<(), TraceError> {
+        self.process_of(tracee)?.is_at_entry = false;
+        loop {
+            self.watchdog.watch(tracee, Duration::MAX);
+            tracee.resume_to_call_boundary();
+            if self.next_stop(tracee)? >> 8 == BOUNDARY {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits until a process stops, and returns its status.
+    pub(crate) fn next_stop(&mut self, tracee: Tracee) -> Result<c_int, TraceError> {
+        while self.failure.is_none() {
+            let (other, status) = match self.host.next_event_of(Some(tracee)) {
+                Ok(event) => event,
+                Err(error) => {
+                    self.fail(error);
+                    break;
+                }
+            };
+            if other == tracee {
+                self.settle_transfers(tracee);
+            }
+            if !libc::WIFSTOPPED(status) {
+                self.died(other, status);
+            }
+            if other == tracee {
+                return if libc::WIFSTOPPED(status) { Ok(status) } else { Err(TraceError::Died) };
+            }
+        }
+        Err(TraceError::Failed)
+    }
+}

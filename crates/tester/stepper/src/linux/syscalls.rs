@@ -1,0 +1,215 @@
+//! Decides what happens to each system call at which the filter stops a thread.
+
+pub(super) mod aio;
+mod channels;
+mod container;
+mod control;
+mod copying;
+mod disk;
+mod epoll;
+mod files;
+pub(super) mod filter;
+mod handlers;
+mod ids;
+mod inotify;
+mod ipc;
+pub(super) mod layout;
+mod limits;
+mod listings;
+mod locks;
+mod machine;
+mod messages;
+mod names;
+pub(super) mod opening;
+mod options;
+mod polling;
+mod priorities;
+mod proc;
+mod processes;
+mod ptrace;
+mod quick;
+mod refused_options;
+pub(super) mod requests;
+pub(super) mod segments;
+pub(super) mod semaphores;
+mod signalfd;
+mod signals;
+mod sockets;
+mod status;
+mod terminals;
+mod timers;
+mod transfers;
+mod users;
+mod zombies;
+
+use super::Stepper;
+use super::kernel::arch::libc;
+use super::kernel::open_files::File;
+use super::kernel::signals::RESTART;
+use super::kernel::table::{self, Flag, commands};
+use super::kernel::threads::{Action, Interest, Until, Wait, Wake};
+use crate::host::call::Call;
+use crate::host::tracee::Errno;
+use crate::shared::Phase;
+use crate::shared::clock::TICK_NS;
+use crate::{Notice, host};
+
+impl Call {
+    fn wait(&self, until: Until, deadline_ns: Option<u64>) -> Action {
+        Action::Wait(Box::new(Wait::new(self, until, deadline_ns)))
+    }
+}
+
+impl Stepper {
+    /// Whether no other thread or server can tell that a call has happened: bookkeeping, reading a file, and
+    /// logging.
+    pub(super) fn is_unobservable(&mut self, call: &Call) -> bool {
+        let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
+        match call.number() {
+            libc::SYS_open => second & libc::O_ACCMODE == libc::O_RDONLY,
+            libc::SYS_openat => third & libc::O_ACCMODE == libc::O_RDONLY,
+            libc::SYS_read | libc::SYS_pread64 => self.descriptors.is_untracked_file(call.process, first),
+            // Python lists folders to find a module, such as pdb, unless it still has their listings.
+            libc::SYS_close => {
+                self.descriptors.is_untracked_file(call.process, first)
+                    || self.process().language == super::kernel::language::Language::Python
+                        && self.descriptors.is_folder(call.process, first)
+            }
+            libc::SYS_write | libc::SYS_writev
+                if matches!(first, 1 | 2) && self.descriptors.channel(call.process, first).is_none() =>
+            {
+                let metadata = self.descriptor(call, first).ok().and_then(|it| it.metadata().ok());
+                metadata
+                    .and_then(|it| self.streams.output_stream(&it))
+                    .is_some_and(|stream| self.streams.is_log(stream))
+            }
+            libc::SYS_fcntl => commands::OF_DESCRIPTORS.contains(&second),
+            number => table::row(number).has(Flag::Bookkeeping),
+        }
+    }
+
+    pub(super) fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
+        if let Some(pause) = self.pause_start(call) {
+            return Ok(pause);
+        }
+        if self.touches_kernel(call) {
+            self.catch_up_with_kernel();
+            self.touch_files();
+            self.prepare_files();
+        }
+        let action = match handlers::of(call.number()) {
+            Some(handler) => handler(self, call),
+            None => self.reject(call.number()),
+        };
+        self.descriptors.note_use(call.process, call.arguments()[0] as i32);
+        self.check_files();
+        self.report_hangups();
+        self.settle_channels();
+        action
+    }
+
+    fn reject(&mut self, number: i64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        log::debug!("stepper: call rejected name={}", table::name(number));
+        match table::row(number).error() {
+            Some(errno) => {
+                self.note_missing_call(number);
+                Err(errno)
+            }
+            None => self.refuse(&format!("uses the system call {}", table::name(number)), libc::ENOSYS),
+        }
+    }
+
+    /// Handles `getcwd` and `uname`, which the interceptor answers when they are passed.
+    fn pass_to_interceptor(&self, _: &Call) -> Action {
+        self.shared.charge_file_call();
+        Action::Pass
+    }
+
+    /// Makes the last changes to a call that the kernel is about to run.
+    pub(super) fn pass(&mut self, call: &Call) {
+        let number = call.number();
+        if host::paths::is_handled(number) || host::sockets::is_handled(number) {
+            self.host.enter(call, &self.ids);
+        }
+    }
+
+    /// Whether a call may change what a `poll` of the kernel's files finds.
+    fn touches_kernel(&self, call: &Call) -> bool {
+        let (row, arguments) = (table::row(call.number()), call.arguments());
+        if row.has(Flag::Streaming) {
+            let file = self.descriptors.emulated(call.process, arguments[0] as i32);
+            !matches!(file, Some(File::Socket(_) | File::Channel(_)))
+        } else if row.has(Flag::Quick) {
+            !crate::shared::quick::is_quick(call.number(), arguments)
+        } else {
+            !row.has(Flag::Polling)
+        }
+    }
+
+    /// Ends the thread's turn until `due_ns`, when its call returns `result`.
+    fn suspend(&self, phase: Phase, result: i64, due_ns: u64) -> Action {
+        self.shared.end_turn(phase, result, due_ns);
+        Action::Yield
+    }
+
+    /// Completes a call whose wait is over. If it has to wait again, it keeps its deadline.
+    pub(super) fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
+        let deadline_ns = wait.deadline_ns;
+        let is_lock = matches!(wait.until, Until::Lock(_));
+        if self.touches_kernel(&wait.call) {
+            self.prepare_files();
+            self.touch_files();
+        }
+        self.signals.set_temporary_mask(wait.mask.filter(|_| wake == Wake::Signal));
+        let mut action = self.continue_call(wait, wake);
+        self.settle_channels();
+        if let Ok(Action::Wait(next)) = &mut action {
+            next.is_retry = true;
+            if !is_lock {
+                next.deadline_ns = deadline_ns;
+            }
+        }
+        action
+    }
+
+    /// `signal(7)` says which calls a signal lets restart.
+    fn continue_call(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
+        let Wait { call, until, deadline_ns, closes, .. } = wait;
+        // Another thread may have closed a descriptor of the call, and its number may be in use again.
+        let may_be_stale = closes != self.descriptors.closes();
+        let is_aio = call.number() == libc::SYS_io_getevents;
+        match (until, wake) {
+            (Until::Files(_), _) => self.end_poll(&call, wake, deadline_ns),
+            (Until::Socket { interest: Interest { file: File::Socket(socket), .. }, done, .. }, _) => {
+                self.end_socket_wait(&call, (socket, done), wake, deadline_ns.is_some())
+            }
+            (Until::Channel(blocked), _) => {
+                self.end_channel_wait(&call, blocked, wake, deadline_ns.is_some())
+            }
+            (Until::Retry(_) | Until::Change(_), Wake::Ready)
+            | (Until::Lock(_), Wake::Ready | Wake::Timeout) => self.dispatch(&call),
+            (Until::Change(_), Wake::Timeout) if is_aio => self.take_completions(&call),
+            (Until::Retry(Interest { file: File::Terminal(_), .. }), Wake::Timeout) => Ok(Action::Return(0)),
+            (Until::Change(_), Wake::Signal) => Err(Errno(libc::EINTR)),
+            (Until::Retry(_) | Until::Change(_), Wake::Timeout) => Err(Errno::AGAIN),
+            (Until::Input(file), Wake::Ready) if may_be_stale => self.finish_transfer(&call, &file),
+            (Until::Input(_), Wake::Ready) => Ok(Action::Pass),
+            (Until::Exit(_), Wake::Ready) => self.wait_for_child(&call),
+            (Until::Signal(set), Wake::Ready | Wake::Timeout) => self.accept_signal(&call, set),
+            (Until::Signal(_), _) => Err(Errno::INTR),
+            (Until::Retry(_), _) if deadline_ns.is_some() => Err(Errno::INTR),
+            _ => Err(RESTART),
+        }
+    }
+
+    pub(super) fn refuse<T>(&mut self, what: &str, errno: i32) -> Result<T, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        self.notice(Notice::Refused(what.to_owned()));
+        Err(Errno(errno))
+    }
+
+    fn deadline_after(&self, duration_ns: u64) -> Option<u64> {
+        self.shared.deadline(self.shared.clock.now() + duration_ns)
+    }
+}

@@ -1,0 +1,288 @@
+//! The calls that create and configure [`channels`](crate::channels).
+//!
+//! A channel's placeholder is a file of the same kind. The kernel therefore checks the arguments of the call
+//! that creates it, and answers `fstat` and `F_GETFL`.
+
+mod ancillary;
+mod fifos;
+mod sockets;
+mod transfers;
+
+use std::rc::Rc;
+
+use libc::{O_ASYNC, O_DIRECT, O_NONBLOCK, c_int};
+
+use super::transfers::Transfer;
+use super::{Action, Call};
+use crate::Resource;
+use crate::capabilities::SYS_RESOURCE;
+use crate::channels::{Cause, Id, Kind, Mode, READABLE, Side, WRITABLE};
+use crate::host::ProcessIds as _;
+use crate::host::tracee::{Errno, Tracee};
+use crate::linux::Stepper;
+use crate::linux::kernel::arch::libc;
+use crate::linux::kernel::open_files::{Channel, File};
+use crate::linux::kernel::signals::{Info, RESTART};
+use crate::linux::kernel::table::commands::{
+    F_GETOWN, F_GETOWN_EX, F_GETSIG, F_SETOWN, F_SETOWN_EX, F_SETSIG, FIOASYNC, FIONBIO, FIONREAD, SIOCOUTQ,
+};
+use crate::linux::kernel::table::{self, Flag};
+use crate::linux::kernel::threads::{Blocked, Until, Wake};
+
+impl Stepper {
+    pub(super) fn channel_of(&self, call: &Call, fd: c_int) -> Option<Rc<Channel>> {
+        self.descriptors.channel(call.process, fd)
+    }
+
+    pub(super) fn create_counter(&mut self, call: &Call, value: u32, flags: c_int) -> Action {
+        self.shared.charge_file_call();
+        if let Some(number @ 0..) = self.complete(call) {
+            let is_semaphore = flags & libc::EFD_SEMAPHORE != 0;
+            let id = self.stack.channels().create_counter(value, is_semaphore);
+            self.install(call, number as c_int, id, flags);
+        }
+        Action::Resume
+    }
+
+    pub(super) fn create_pipe(&mut self, call: &Call, address: u64, flags: c_int) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        if let Some(numbers) = self.complete_pair(call, address)? {
+            let [reader, writer] = self.stack.channels().create_pipe();
+            self.install(call, numbers[0], reader, flags);
+            self.install(call, numbers[1], writer, flags);
+        }
+        Ok(Action::Resume)
+    }
+
+    /// Handles `F_SETFL`, and the commands of `fcntl` that concern SIGIO or a pipe's capacity.
+    pub(super) fn control_channel(
+        &mut self,
+        call: &Call,
+        fd: c_int,
+        channel: &Channel,
+        command: c_int,
+        argument: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        // It depends on the command which of these the argument is.
+        let (value, address) = (argument as c_int, argument);
+        let mode = channel.mode();
+        let owner = mode.owner.map_or([F_OWNER_TID, 0], |(_, owner)| owner);
+        match (command, channel.kind) {
+            (libc::F_SETFL, Kind::Counter | Kind::Socket(_)) if value & O_DIRECT != 0 => {
+                return Err(Errno::INVAL);
+            }
+            (libc::F_SETFL, _) => {
+                channel.change_mode(|mode| {
+                    set_flags(mode, value);
+                    set_async(mode, fd, value & O_ASYNC != 0);
+                });
+                return Ok(Action::Pass);
+            }
+            (libc::F_SETPIPE_SZ | libc::F_GETPIPE_SZ, Kind::Pipe(end)) => {
+                if command == libc::F_SETPIPE_SZ {
+                    let is_privileged = self.task().credentials().may(SYS_RESOURCE);
+                    channel.table().set_capacity(end, value as u32, is_privileged)?;
+                }
+                return Ok(Action::Return(channel.table().capacity(end) as i64));
+            }
+            (F_SETSIG, _) if (0..=64).contains(&value) => channel.change_mode(|mode| mode.signal = value),
+            (F_GETSIG, _) => return Ok(Action::Return(mode.signal.into())),
+            (F_SETOWN, _) => self.set_owner(channel, decode_owner(value))?,
+            (F_SETOWN_EX, _) => {
+                let [fields] = call.tracee.read_words(address)?;
+                self.set_owner(channel, [fields as c_int, (fields >> 32) as c_int])?;
+            }
+            (F_GETOWN, _) => return Ok(Action::Return(encode_owner(owner).into())),
+            (F_GETOWN_EX, _) => call.tracee.write(address, owner.map(c_int::to_ne_bytes).as_flattened())?,
+            // The placeholder has the right error.
+            _ => return Ok(Action::Pass),
+        }
+        Ok(Action::Return(0))
+    }
+
+    /// Handles the requests of `ioctl` that are a socket's `F_SETOWN` and `F_GETOWN`.
+    pub(super) fn control_socket_owner(
+        &mut self,
+        call: &Call,
+        fd: c_int,
+        address: u64,
+        sets: bool,
+    ) -> Result<Action, Errno> {
+        let channel = self.channel_of(call, fd).filter(|it| matches!(it.kind, Kind::Socket(_)));
+        if channel.is_none() && self.socket_of(call, fd).is_none() {
+            return self.file(call, fd).and(Err(Errno(libc::ENOTTY)));
+        }
+        let given = sets.then(|| call.tracee.read_u32(address)).transpose()?;
+        let owner = match (channel, given) {
+            (Some(channel), Some(id)) => {
+                return self.set_owner(&channel, decode_owner(id as c_int)).map(|()| Action::Return(0));
+            }
+            (Some(channel), None) => channel.mode().owner.map_or(0, |(_, owner)| encode_owner(owner)),
+            // The placeholder of a network socket remembers its owner.
+            (None, Some(id)) => {
+                let arguments = [fd as u64, F_SETOWN as u64, self.ids.real_argument(id.into())?, 0, 0, 0];
+                self.signals.expect_sigio();
+                self.run_instead(call, libc::SYS_fcntl, arguments);
+                return Ok(Action::Resume);
+            }
+            (None, None) => {
+                match self.run_instead(call, libc::SYS_fcntl, [fd as u64, F_GETOWN as u64, 0, 0, 0, 0]) {
+                    Some(real @ 1..) => self.ids.shown(Tracee(real as c_int)),
+                    _ => 0,
+                }
+            }
+        };
+        call.tracee.write(address, &owner.to_ne_bytes()).map(|()| Action::Return(0))
+    }
+
+    /// Continues a call whose wait on a channel is over.
+    pub(super) fn end_channel_wait(
+        &mut self,
+        call: &Call,
+        Blocked { channel, side, done, .. }: Blocked,
+        wake: Wake,
+        has_timeout: bool,
+    ) -> Result<Action, Errno> {
+        match (call.number(), wake) {
+            (number, _) if table::row(number).has(Flag::Opening) => {
+                self.meet_other_end(call, channel, done as c_int, wake)
+            }
+            (libc::SYS_connect, Wake::Ready) => self.connect_unix(call, channel),
+            (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_unix(call, channel),
+            (_, Wake::Ready) if side == Side::Writing => {
+                self.write_channel(&Transfer::of(call), channel, done)
+            }
+            (_, Wake::Ready) => self.read_channel(&Transfer::of(call), channel, done),
+            _ if done > 0 => transfers::end_early(&Transfer::of(call), done),
+            (_, Wake::Timeout) => Err(Errno::AGAIN),
+            (_, Wake::Signal) => Err(if has_timeout { Errno::INTR } else { RESTART }),
+        }
+    }
+
+    /// Carries out what changes to channels mean for the rest of the program.
+    pub(crate) fn settle_channels(&mut self) {
+        self.descriptors.retain_in_flight(|parcel| self.stack.channels().parcel(parcel).is_some());
+        let signals = self.stack.channels().take_signals(self.stack.program);
+        for (mode, cause) in signals {
+            self.send_sigio(mode, cause);
+        }
+        if self.stack.channels().is_over_limit() {
+            self.exceed(Resource::Memory, self.tasks.get(&self.current).map(|it| it.tracee));
+        }
+    }
+
+    /// The deadline for the timeout that a socket may have.
+    pub(super) fn channel_deadline(&mut self, channel: &Channel, side: Side) -> Option<u64> {
+        let Kind::Socket(_) = channel.kind else { return None };
+        let option = if side == Side::Writing { libc::SO_SNDTIMEO } else { libc::SO_RCVTIMEO };
+        let value = channel.table().socket(channel.id).options.get(&option).cloned();
+        self.timeout_deadline(value)
+    }
+
+    fn wait_on_channel(&mut self, call: &Call, channel: Rc<Channel>, side: Side, done: usize) -> Action {
+        let deadline_ns = self.channel_deadline(&channel, side);
+        let wakes = channel.table().wakes(channel.id, side);
+        call.wait(Until::Channel(Blocked { channel, side, wakes, done }), deadline_ns)
+    }
+
+    /// Runs a call that stores two new descriptors at `address`, and returns them unless it fails.
+    fn complete_pair(&mut self, call: &Call, address: u64) -> Result<Option<[c_int; 2]>, Errno> {
+        // The kernel can write to a page that the stepper cannot read, which would leave them untracked.
+        call.tracee.read_words::<1>(address)?;
+        if self.complete(call) != Some(0) {
+            return Ok(None);
+        }
+        let [numbers] = call.tracee.read_words(address)?;
+        Ok(Some([numbers as c_int, (numbers >> 32) as c_int]))
+    }
+
+    /// Makes a placeholder stand for a new channel.
+    fn install(&mut self, call: &Call, number: c_int, id: Id, flags: c_int) {
+        let channel = Channel::hold(&self.stack, id);
+        channel.change_mode(|mode| set_flags(mode, flags));
+        self.descriptors.set(call.process, number, Some(File::Channel(channel)));
+    }
+
+    fn set_owner(&self, channel: &Channel, owner @ [kind, id]: [c_int; 2]) -> Result<(), Errno> {
+        if !(F_OWNER_TID..=F_OWNER_PGRP).contains(&kind) {
+            return Err(Errno::INVAL);
+        } else if id != 0 && self.ids.real(id).is_none() && self.processes.members(id).next().is_none() {
+            return Err(Errno(libc::ESRCH));
+        }
+        channel.change_mode(|mode| mode.owner = Some((self.stack.program, owner)));
+        Ok(())
+    }
+
+    fn send_sigio(&mut self, mode: Mode, cause: Cause) {
+        let Mode { async_number: Some(number), owner: Some((_, [kind, id])), signal, .. } = mode else {
+            unreachable!("only such a channel sends signals")
+        };
+        let band = match cause {
+            Cause::Input => READABLE,
+            Cause::Room => WRITABLE,
+            Cause::Hangup => libc::POLLHUP | libc::POLLERR,
+        };
+        let info = match signal {
+            0 => Info::new(libc::SIGIO, libc::SI_KERNEL, [0; 4]),
+            _ => Info::new(signal, cause as c_int, [band.into(), 0, number, 0]),
+        };
+        let receivers: Vec<_> = match kind {
+            F_OWNER_PID => vec![(id, None)],
+            F_OWNER_PGRP => self.processes.members(id).map(|member| (member, None)).collect(),
+            _ => {
+                let threads = self.tasks.iter().filter(|(_, task)| task.id == id);
+                threads.map(|(&slot, task)| (task.process, Some(slot))).collect()
+            }
+        };
+        for (process, slot) in receivers {
+            self.post(process, slot, info);
+        }
+    }
+}
+
+/// Handles `ioctl`.
+pub(super) fn answer_request(
+    call: &Call,
+    fd: c_int,
+    channel: &Channel,
+    request: c_int,
+    address: u64,
+) -> Result<Action, Errno> {
+    let count = match (request, channel.kind) {
+        (FIONREAD, _) => channel.table().unread_bytes(channel.id)?,
+        (SIOCOUTQ, Kind::Socket(_)) => channel.table().socket(channel.id).charged_bytes,
+        (FIONBIO | FIOASYNC, _) => {
+            let is_on = call.tracee.read_u32(address)? != 0;
+            channel.change_mode(|mode| match request {
+                FIONBIO => mode.is_nonblocking = is_on,
+                _ => set_async(mode, fd, is_on),
+            });
+            return Ok(Action::Pass);
+        }
+        _ => return Ok(Action::Pass),
+    };
+    call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
+}
+
+/// A negative id stands for a process group.
+fn decode_owner(id: c_int) -> [c_int; 2] {
+    if id < 0 { [F_OWNER_PGRP, id.wrapping_neg()] } else { [F_OWNER_PID, id] }
+}
+
+fn encode_owner([kind, id]: [c_int; 2]) -> c_int {
+    if kind == F_OWNER_PGRP { -id } else { id }
+}
+
+fn set_flags(mode: &mut Mode, flags: c_int) {
+    mode.is_nonblocking = flags & O_NONBLOCK != 0;
+    mode.is_direct = flags & O_DIRECT != 0;
+}
+
+fn set_async(mode: &mut Mode, number: c_int, is_on: bool) {
+    mode.async_number = is_on.then_some(mode.async_number.unwrap_or(number));
+}
+
+const F_OWNER_TID: c_int = 0;
+const F_OWNER_PID: c_int = 1;
+const F_OWNER_PGRP: c_int = 2;

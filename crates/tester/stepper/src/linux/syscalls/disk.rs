@@ -1,0 +1,352 @@
+//! The calls that change or sync the contents of files.
+//!
+//! Every write goes through [`Stepper::record_change`], and every sync through [`Stepper::begin_sync`].
+//!
+//! A server's thread stalls briefly before each change. That ends the step, so a crash can fall between a
+//! message and a write, or between two writes. A sync takes a seeded time, and takes effect at its end. It
+//! never touches the real disk, because crashes are only simulated.
+
+use std::fs::Metadata;
+use std::io::{Seek as _, SeekFrom};
+use std::ops::Range;
+use std::os::fd::RawFd;
+use std::os::unix::fs::FileExt as _;
+
+use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
+
+use super::transfers::Transfer;
+use super::{Action, Call};
+use crate::DiskUse;
+use crate::files::contents::Change;
+use crate::files::durability::{Barrier, Scope, WHOLE};
+use crate::files::{Ino, PAGE};
+use crate::host::ProcessIds as _;
+use crate::host::tracee::Errno;
+use crate::linux::Stepper;
+use crate::linux::kernel::storage::FileUse;
+use crate::linux::kernel::threads::State;
+use crate::shared::Phase;
+use crate::sys::{self, Descriptor};
+
+/// One of the caller's descriptors for a regular file.
+#[derive(Clone, Copy)]
+pub(super) struct Regular<'a> {
+    pub(super) number: RawFd,
+    pub(super) file: &'a Descriptor,
+    pub(super) metadata: &'a Metadata,
+}
+
+impl Stepper {
+    /// Applies the rules for a change: the stall, the free space, the record, and the flags that make a write
+    /// synchronous. `perform` makes the change and returns the call's result. If it returns `None`, the
+    /// kernel makes the change.
+    pub(super) fn change_file(
+        &mut self,
+        call: &Call,
+        target: Regular<'_>,
+        change: &Change,
+        write_flags: i32,
+        perform: impl FnOnce() -> Result<Option<i64>, Errno>,
+    ) -> Result<Action, Errno> {
+        assert!(target.metadata.is_file());
+        let flags = target.file.flags();
+        if flags & libc::O_ACCMODE == libc::O_RDONLY {
+            return Ok(Action::Pass);
+        }
+        let bytes = change.range().end.saturating_sub(change.range().start);
+        if let Some(stall) =
+            self.stall_before_change(|it| it.disk_use("write", it.inode_of(target.file), bytes))
+        {
+            return Ok(stall);
+        }
+        let inode = self.record_change(target, change)?;
+        let result = perform()?;
+        let Some(scope) = inode.and_then(|inode| implied_sync(inode, change, flags, write_flags)) else {
+            return Ok(result.map_or(Action::Pass, Action::Return));
+        };
+        match result.or_else(|| self.complete(call)) {
+            Some(result) => self.wait_for_sync(result, &scope, Some(target.number)),
+            None => Ok(Action::Yield),
+        }
+    }
+
+    /// Checks the free space, and tells the table of a change that is about to happen. Returns the inode if
+    /// the file is in the table.
+    pub(super) fn record_change(
+        &mut self,
+        target: Regular<'_>,
+        change: &Change,
+    ) -> Result<Option<Ino>, Errno> {
+        let Some(inode) = self.inode_of(target.file) else {
+            return self.on_descriptor_use(target.number, FileUse::Change).map(|()| None);
+        };
+        let (mut table, length) = (self.storage.files.table(), target.metadata.len());
+        let fits = match change {
+            _ if !self.storage.is_full => true,
+            Change::Write(range) | Change::Zero(range) => {
+                range.start + table.room_on_full_disk(inode, range, length) == range.end
+            }
+            Change::Allocate { range, .. } => !table.needs_space(inode, range),
+            Change::Punch(_) => true,
+        };
+        if !fits {
+            return Err(Errno(libc::ENOSPC));
+        }
+        table.change(&self.host.caller, inode, change, length).map(|()| Some(inode))
+    }
+
+    pub(super) fn write_file(
+        &mut self,
+        transfer: &Transfer<'_>,
+        file: &Descriptor,
+        metadata: &Metadata,
+    ) -> Result<Action, Errno> {
+        let target = Regular { number: transfer.fd, file, metadata };
+        let appends = file.flags() & libc::O_APPEND != 0 && !transfer.has_file_flag(RWF_NOAPPEND);
+        let start = match transfer.offset {
+            _ if appends || transfer.has_file_flag(libc::RWF_APPEND) => metadata.len(),
+            Some(offset) => offset,
+            None => (&*file.file).stream_position()?,
+        };
+        let range = start..start.saturating_add(transfer.length()?.min(WRITE_BYTES_MAX));
+        if self.storage.is_full
+            && file.flags() & libc::O_DIRECT == 0
+            && let Some(inode) = self.inode_of(file)
+        {
+            let room = self.storage.files.table().room_on_full_disk(inode, &range, metadata.len());
+            let perform = || {
+                let count = file.file.write_at(&transfer.gather(room as usize)?, start)?;
+                if transfer.offset.is_none() {
+                    (&*file.file).seek(SeekFrom::Start(start + count as u64))?;
+                }
+                Ok(Some(count as i64))
+            };
+            if room > 0 && start + room < range.end {
+                return self.change_file(
+                    transfer.call,
+                    target,
+                    &Change::Write(start..start + room),
+                    transfer.file_flags,
+                    perform,
+                );
+            }
+        }
+        self.change_file(transfer.call, target, &Change::Write(range), transfer.file_flags, || Ok(None))
+    }
+
+    /// Handles `ftruncate`.
+    pub(super) fn truncate(&mut self, call: &Call, fd: RawFd, length: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let (file, metadata) = self.file_of(call, fd)?;
+        let is_writable = metadata.is_file() && file.flags() & libc::O_ACCMODE != libc::O_RDONLY;
+        let Some(inode) = self.inode_of(&file).filter(|_| is_writable) else {
+            return self.on_descriptor_use(fd, FileUse::Change).map(|()| Action::Pass);
+        };
+        if let Some(stall) = self.stall_before_change(|it| it.disk_use("truncate", Some(inode), 0)) {
+            return Ok(stall);
+        }
+        let length = allowed_length(call, length)?;
+        self.storage.files.table().set_length(&self.host.caller, inode, length).map(|()| Action::Return(0))
+    }
+
+    /// Handles `fallocate`.
+    pub(super) fn allocate(
+        &mut self,
+        call: &Call,
+        fd: RawFd,
+        mode: i32,
+        start: u64,
+        length: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let (file, metadata) = self.file_of(call, fd)?;
+        let (range, lengthens) = (start..start.saturating_add(length), mode & FALLOC_FL_KEEP_SIZE == 0);
+        let change = match mode & !FALLOC_FL_KEEP_SIZE {
+            _ if !metadata.is_file() => return Ok(Action::Pass),
+            0 => Change::Allocate { range, lengthens },
+            FALLOC_FL_ZERO_RANGE if lengthens => Change::Zero(range),
+            FALLOC_FL_ZERO_RANGE => Change::Zero(start..range.end.min(metadata.len()).max(start)),
+            FALLOC_FL_PUNCH_HOLE if !lengthens => Change::Punch(range),
+            // The modes that move data. Many file systems lack them too.
+            _ => return Err(Errno::OPNOTSUPP),
+        };
+        let target = Regular { number: fd, file: &file, metadata: &metadata };
+        self.change_file(call, target, &change, 0, || Ok(None))
+    }
+
+    /// Call this before an `mmap`. A shared mapping sees later writes, and can change the file without a
+    /// call.
+    pub(super) fn note_mapping(
+        &mut self,
+        call: &Call,
+        access: i32,
+        flags: i32,
+        number: RawFd,
+    ) -> Result<(), Errno> {
+        self.shared_words.forget(call.process);
+        if flags & (libc::MAP_SHARED | libc::MAP_ANONYMOUS) != libc::MAP_SHARED {
+            return Ok(());
+        }
+        self.on_descriptor_use(number, FileUse::SharedMapping)?;
+        if !self.is_in_image(call, number)
+            && let Some(inode) = self.unshare(call, number)?
+            && access & libc::PROT_WRITE != 0
+        {
+            self.storage.files.table().note_mapping(&self.host.caller, inode)?;
+        }
+        Ok(())
+    }
+
+    /// Such a file is open only for reading, and not worth a copy. It can be huge, as Java's modules are.
+    fn is_in_image(&self, call: &Call, number: i32) -> bool {
+        self.has_root()
+            && self.inode_at(call.tracee, number).is_some_and(|it| self.storage.files.table().is_in_image(it))
+    }
+
+    pub(super) fn sync_everything(&mut self, _: &Call) -> Result<Action, Errno> {
+        self.shared.charge_work();
+        self.wait_for_sync(0, &Scope::Everything, None)
+    }
+
+    pub(super) fn sync_file(&mut self, call: &Call, fd: RawFd) -> Result<Action, Errno> {
+        self.sync_descriptor(call, fd, false)
+    }
+
+    pub(super) fn sync_data(&mut self, call: &Call, fd: RawFd) -> Result<Action, Errno> {
+        self.sync_descriptor(call, fd, true)
+    }
+
+    /// `sync_file_range` promises no durability.
+    pub(super) fn sync_range(&self, _: &Call) -> Action {
+        self.shared.charge_work();
+        Action::Return(0)
+    }
+
+    fn sync_descriptor(&mut self, call: &Call, fd: RawFd, is_data_only: bool) -> Result<Action, Errno> {
+        self.shared.charge_work();
+        let (file, metadata) = self.file_of(call, fd)?;
+        if !metadata.is_file() && !metadata.is_dir() || file.flags() & libc::O_PATH != 0 {
+            return Ok(Action::Pass);
+        }
+        let Some(inode) = self.inode_of(&file) else { return Ok(Action::Return(0)) };
+        self.wait_for_sync(0, &Scope::File { inode, range: WHOLE, is_data_only }, Some(fd))
+    }
+
+    /// Starts a sync through the caller's descriptor `number`. Returns what it makes durable when it ends,
+    /// and how long it takes.
+    pub(super) fn begin_sync(
+        &mut self,
+        scope: &Scope,
+        number: Option<RawFd>,
+    ) -> Result<(Barrier, u64), Errno> {
+        let has_failed = self.storage.are_syncs_failing && self.storage.files.table().fail_sync(scope);
+        if has_failed && let &Scope::File { inode, .. } = scope {
+            self.storage.activity.has_failed_sync = true;
+            self.mark_open_files(inode);
+        }
+        let is_told = number.is_some_and(|number| self.storage.tell(self.task().process, number));
+        if has_failed || is_told {
+            return Err(Errno::IO);
+        }
+        let inode = if let &Scope::File { inode, .. } = scope { Some(inode) } else { None };
+        self.storage.activity.disk_use = Some(self.disk_use("sync", inode, 0));
+        let barrier = self.storage.files.table().begin_sync(scope);
+        Ok((barrier, self.storage.sync_duration_ns(&self.shared.schedule)))
+    }
+
+    pub(super) fn disk_use(&self, verb: &'static str, inode: Option<Ino>, bytes: u64) -> DiskUse {
+        let name = inode.and_then(|inode| self.storage.files.table().name_of(inode));
+        DiskUse { verb, name: name.unwrap_or_default(), bytes }
+    }
+
+    pub(super) fn stall_before_change(&mut self, describe: impl FnOnce(&Self) -> DiskUse) -> Option<Action> {
+        if !self.is_server || self.shared.thread().has_stalled.get() {
+            return None;
+        }
+        self.storage.activity.disk_use = Some(describe(self));
+        self.shared.stall(CHANGE_NS);
+        Some(Action::Yield)
+    }
+
+    /// `msync` makes a range durable if it has the flag `MS_SYNC`.
+    pub(super) fn sync_mapping(
+        &mut self,
+        call: &Call,
+        start: u64,
+        length: u64,
+        flags: i32,
+    ) -> Result<Action, Errno> {
+        self.shared.charge_work();
+        if flags & !libc::MS_INVALIDATE != libc::MS_SYNC || !start.is_multiple_of(PAGE) || length == 0 {
+            return Ok(Action::Pass);
+        }
+        let (end, mut scopes) = (start.saturating_add(length), Vec::new());
+        for mapping in call.tracee.mappings().into_iter().filter(|it| it.is_shared) {
+            let part = start.max(mapping.range.start)..end.min(mapping.range.end);
+            let in_file = |address: u64| address - mapping.range.start + mapping.offset;
+            if !part.is_empty()
+                && let Some(inode) = self.storage.files.table().inode_of(&mapping.path)
+            {
+                scopes.push(Scope::File {
+                    inode,
+                    range: in_file(part.start)..in_file(part.end),
+                    is_data_only: true,
+                });
+            }
+        }
+        let Some(last) = scopes.pop() else { return Ok(Action::Pass) };
+        for scope in scopes {
+            let (barrier, _) = self.begin_sync(&scope, None)?;
+            self.storage.files.table().end_sync(barrier);
+        }
+        self.wait_for_sync(0, &last, None)
+    }
+
+    fn wait_for_sync(&mut self, result: i64, scope: &Scope, number: Option<RawFd>) -> Result<Action, Errno> {
+        let (barrier, duration_ns) = self.begin_sync(scope, number)?;
+        self.task_mut().state = State::Syncing(barrier);
+        Ok(self.suspend(Phase::RETURNING, result, self.shared.clock.now() + duration_ns))
+    }
+
+    /// Arranges for each open file of an inode to report a failed sync.
+    fn mark_open_files(&mut self, inode: Ino) {
+        let files = self.storage.files.clone();
+        match self.descriptions(|real| files.table().inode_of(real) == Some(inode)) {
+            Ok(descriptions) => {
+                for description in descriptions {
+                    let shown = description
+                        .descriptors
+                        .iter()
+                        .map(|&(owner, number)| (self.ids.shown(owner), number));
+                    self.storage.add_untold(shown.collect());
+                }
+            }
+            Err(error) => self.fail(error),
+        }
+    }
+}
+
+/// The sync that follows a write to a file with these flags of `open` and of `pwritev2`.
+pub(super) fn implied_sync(inode: Ino, change: &Change, open_flags: i32, write_flags: i32) -> Option<Scope> {
+    let range = change.range();
+    // `O_SYNC` includes the bit of `O_DSYNC`.
+    let is_full = open_flags & libc::O_SYNC == libc::O_SYNC || write_flags & libc::RWF_SYNC != 0;
+    let is_synchronous = is_full || open_flags & libc::O_DSYNC != 0 || write_flags & libc::RWF_DSYNC != 0;
+    is_synchronous.then(|| Scope::File { inode, range: range.clone(), is_data_only: !is_full })
+}
+
+/// Checks a new length against the caller's limit, which the kernel cannot do for the stepper's own calls.
+pub(super) fn allowed_length(call: &Call, length: u64) -> Result<u64, Errno> {
+    if (length as i64) < 0 {
+        Err(Errno::INVAL)
+    } else if length > sys::file_size_limit(call.process.0) {
+        Err(Errno(libc::EFBIG))
+    } else {
+        Ok(length)
+    }
+}
+
+const RWF_NOAPPEND: i32 = 0x20;
+const CHANGE_NS: Range<u64> = 5_000..40_000;
+/// Linux writes no more in one call.
+const WRITE_BYTES_MAX: u64 = 0x7fff_f000;

@@ -1,0 +1,368 @@
+//! Sending and receiving on emulated sockets.
+
+use std::mem::offset_of;
+use std::rc::Rc;
+
+use libc::{MSG_DONTWAIT, MSG_ERRQUEUE, MSG_PEEK, MSG_TRUNC, MSG_WAITALL, POLLIN, POLLOUT, mmsghdr, msghdr};
+
+use super::control::Control;
+use super::transfers::{Data, Transfer, gather_from, total, vector};
+use super::{Action, Call};
+use crate::host::ProcessIds as _;
+use crate::host::socket::Address;
+use crate::host::sockets::AddressBuffer;
+use crate::host::tracee::Errno;
+use crate::linux::Stepper;
+use crate::linux::kernel::arch::libc;
+use crate::linux::kernel::interfaces;
+use crate::linux::kernel::open_files::Socket;
+use crate::linux::kernel::signals::{Info, RESTART};
+use crate::linux::kernel::threads::{Until, Wake};
+use crate::net::{Protocol, READ_HANGUP};
+use crate::shared::clock::TICK_NS;
+
+/// The arguments of a call that describe one message.
+pub(super) struct Message {
+    pub(super) buffers: Vec<(u64, u64)>,
+    /// The address of its `msghdr`, if it has one.
+    pub(super) header: Option<u64>,
+}
+
+impl Stepper {
+    /// Continues a call whose wait on a socket is over. It has transferred `done` bytes so far.
+    pub(super) fn end_socket_wait(
+        &mut self,
+        call: &Call,
+        (socket, done): (Rc<Socket>, usize),
+        wake: Wake,
+        has_timeout: bool,
+    ) -> Result<Action, Errno> {
+        match (call.number(), wake) {
+            (libc::SYS_close, _) => Ok(self.close_now(call, call.fd())),
+            (libc::SYS_connect, Wake::Ready) => self.connect(call, socket),
+            (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_connection(call, socket),
+            (libc::SYS_sendfile | libc::SYS_splice | libc::SYS_copy_file_range, Wake::Ready) => {
+                self.copy(call, done)
+            }
+            (_, Wake::Ready) => match Transfer::of(call) {
+                transfer if transfer.writes => self.send(&transfer, socket, done),
+                transfer => self.receive(&transfer, socket, done),
+            },
+            // After a signal or a timeout, a partial transfer is a success.
+            _ if done > 0 => Ok(Action::Return(done as i64)),
+            (libc::SYS_connect, Wake::Timeout) => Err(Errno::INPROGRESS),
+            (_, Wake::Timeout) => Err(Errno::AGAIN),
+            (_, Wake::Signal) if has_timeout => Err(Errno(libc::EINTR)),
+            (_, Wake::Signal) => Err(RESTART),
+        }
+    }
+
+    pub(super) fn send(
+        &mut self,
+        transfer: &Transfer<'_>,
+        socket: Rc<Socket>,
+        mut done: usize,
+    ) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        self.check_flags(transfer)?;
+        let may_wait = may_wait(transfer, &socket);
+        if transfer.is_batch() {
+            return match self.for_each_message(transfer, |this, it| this.send_part(transfer, &socket, it, 0))
+            {
+                Err(Errno::AGAIN) if may_wait => Ok(self.wait_on_socket(transfer.call, socket, POLLOUT, 0)),
+                result => result.inspect_err(|&errno| {
+                    self.note_send_error(transfer.call, transfer.fd, transfer.flags, errno);
+                }),
+            };
+        }
+        let message = Message::of(transfer, 0)?;
+        match self.send_part(transfer, &socket, &message, done) {
+            Ok(count) => done += count,
+            Err(Errno::AGAIN) if may_wait => {}
+            Err(_) if done > 0 => return Ok(Action::Return(done as i64)),
+            Err(errno) => {
+                self.note_send_error(transfer.call, transfer.fd, transfer.flags, errno);
+                return Err(errno);
+            }
+        }
+        let is_partial =
+            socket.protocol == Protocol::Tcp && done < total(&message.buffers).min(TRANSFER_BYTES_MAX);
+        let is_connecting = done == 0 && socket.events() & POLLOUT == 0;
+        if may_wait && (is_partial || is_connecting) {
+            return Ok(self.wait_on_socket(transfer.call, socket, POLLOUT, done));
+        }
+        Ok(Action::Return(done as i64))
+    }
+
+    pub(super) fn receive(
+        &mut self,
+        transfer: &Transfer<'_>,
+        socket: Rc<Socket>,
+        mut done: usize,
+    ) -> Result<Action, Errno> {
+        self.check_flags(transfer).inspect_err(|_| self.shared.charge_poll())?;
+        let may_wait = may_wait(transfer, &socket);
+        let message = Message::of(transfer, 0)?;
+        let capacity = total(&message.buffers);
+        if capacity == 0 && !transfer.needs_socket {
+            self.shared.charge_poll();
+            return Ok(Action::Return(0));
+        }
+        let wants_all = may_wait && socket.protocol == Protocol::Tcp && transfer.has_flag(MSG_WAITALL);
+        let is_open = socket.events() & READ_HANGUP == 0;
+        if wants_all
+            && transfer.has_flag(MSG_PEEK)
+            && is_open
+            && (1..capacity).contains(&socket.status().unread_bytes)
+        {
+            let mut action = self.wait_on_socket(transfer.call, socket, READ_HANGUP, 0);
+            if let Action::Wait(wait) = &mut action
+                && let Until::Socket { unread_min, .. } = &mut wait.until
+            {
+                *unread_min = capacity;
+            }
+            return Ok(action);
+        }
+        // An error after part of the data is left for the next call.
+        if done > 0 && socket.status().unread_bytes == 0 && !is_open {
+            return Ok(Action::Return(done as i64));
+        }
+        let result = if transfer.is_batch() {
+            self.for_each_message(transfer, |this, message| this.receive_part(transfer, &socket, message, 0))
+        } else {
+            self.receive_part(transfer, &socket, &message, done).map(|count| Action::Return(count as i64))
+        };
+        match result {
+            Ok(Action::Return(count @ 1..)) => {
+                self.shared.charge_transfer(count as usize);
+                done += count as usize;
+                if !wants_all || done >= capacity || transfer.has_flag(MSG_PEEK) || transfer.is_batch() {
+                    return Ok(Action::Return(done as i64));
+                }
+            }
+            Err(Errno::AGAIN) if may_wait && is_open => self.shared.clock.spend(TICK_NS),
+            // A UDP socket that has been shut down.
+            Err(Errno::AGAIN) if may_wait => {
+                self.shared.charge_poll();
+                return Ok(Action::Return(0));
+            }
+            // A loop that keeps reading nothing is polling, even if it reads the end of a closed connection.
+            result => {
+                self.shared.charge_poll();
+                return result;
+            }
+        }
+        Ok(self.wait_on_socket(transfer.call, socket, POLLIN, done))
+    }
+
+    /// Sends bytes that have no buffer in the program, for `sendfile` or `splice`.
+    pub(super) fn send_bytes(&mut self, call: &Call, socket: &Socket, bytes: &[u8]) -> Result<usize, Errno> {
+        let result = match socket.protocol {
+            Protocol::Tcp => socket.network().send(socket.id, bytes, None),
+            Protocol::Udp => {
+                socket.network().send_datagram(socket.id, bytes, self.dispatch_of(socket, None, &[])?)
+            }
+        };
+        let count = result.inspect_err(|&errno| self.note_send_error(call, call.fd(), 0, errno))?;
+        self.record_output(&bytes[..count]);
+        Ok(count)
+    }
+
+    /// Sends as much of a message as fits, from the offset `done` on.
+    fn send_part(
+        &mut self,
+        transfer: &Transfer<'_>,
+        socket: &Socket,
+        message: &Message,
+        done: usize,
+    ) -> Result<usize, Errno> {
+        let is_stream = socket.protocol == Protocol::Tcp;
+        // One more byte lets the network tell a full buffer, or a datagram that is too large.
+        let length_max = if is_stream { socket.status().room_bytes } else { u16::MAX.into() } + 1;
+        let bytes = gather_from(transfer.call.tracee, &message.buffers, done, length_max)?;
+        if socket.family == libc::AF_NETLINK {
+            for reply in
+                interfaces::answer_netlink(&self.interfaces, &bytes, self.ids.shown(transfer.call.process))
+            {
+                socket.network().push(socket.id, reply);
+            }
+            return Ok(bytes.len());
+        }
+        let count = if is_stream {
+            socket.network().send(socket.id, &bytes, None)?
+        } else {
+            self.send_datagram(transfer, socket, message, &bytes)?
+        };
+        self.record_output(&bytes[..count]);
+        Ok(count)
+    }
+
+    fn send_datagram(
+        &mut self,
+        transfer: &Transfer<'_>,
+        socket: &Socket,
+        message: &Message,
+        bytes: &[u8],
+    ) -> Result<usize, Errno> {
+        let to = message.destination(transfer)?.map(|given| socket.decode(&given, true)).transpose()?;
+        let controls =
+            message.header.map_or(Ok(Vec::new()), |it| Control::read_all(transfer.call.tracee, it))?;
+        let mut dispatch = self.dispatch_of(socket, to, &controls)?;
+        dispatch.has_more |= transfer.has_flag(libc::MSG_MORE);
+        socket.network().send_datagram(socket.id, bytes, dispatch)
+    }
+
+    /// Fills a message from the offset `done` on, and returns the call's result.
+    fn receive_part(
+        &self,
+        transfer: &Transfer<'_>,
+        socket: &Socket,
+        message: &Message,
+        done: usize,
+    ) -> Result<usize, Errno> {
+        let capacity = total(&message.buffers).min(TRANSFER_BYTES_MAX) - done;
+        let reads_errors = transfer.has_flag(MSG_ERRQUEUE);
+        let (bytes, envelope) = if reads_errors {
+            socket.network().receive_refused(socket.id)?
+        } else {
+            socket.network().receive(socket.id, capacity, transfer.has_flag(MSG_PEEK))?
+        };
+        let source = envelope.map(|envelope| envelope.source);
+        let discards = transfer.has_flag(MSG_TRUNC) && socket.protocol == Protocol::Tcp;
+        let count = if discards { bytes.len() } else { message.scatter(transfer, done, &bytes)? };
+        if let Some(header) = message.header {
+            let mut flags = if count == bytes.len() { 0 } else { MSG_TRUNC };
+            let mut controls = envelope.map_or(Ok(Vec::new()), |it| self.controls_of(socket, &it))?;
+            if reads_errors {
+                flags |= MSG_ERRQUEUE;
+                controls.extend(source.map(|source| Control::port_unreachable(socket, source.ip())));
+            }
+            Control::write_all(transfer.call.tracee, header, &controls, flags)?;
+        }
+        message.store_source(transfer, &socket.encode(source))?;
+        Ok(if transfer.has_flag(MSG_TRUNC) { bytes.len() } else { count })
+    }
+
+    /// Handles the messages of `sendmmsg` or `recvmmsg` up to the first that fails.
+    pub(super) fn for_each_message(
+        &mut self,
+        transfer: &Transfer<'_>,
+        mut handle: impl FnMut(&mut Self, &Message) -> Result<usize, Errno>,
+    ) -> Result<Action, Errno> {
+        let Data::Messages { count, .. } = transfer.data else {
+            unreachable!("only a batch has several messages")
+        };
+        for index in 0..count {
+            let message = Message::of(transfer, index)?;
+            let length = match handle(self, &message) {
+                Ok(length) => length,
+                Err(_) if index > 0 => return Ok(Action::Return(index.into())),
+                Err(errno) => return Err(errno),
+            };
+            message.store_length(transfer, length)?;
+            if length < total(&message.buffers) && transfer.writes {
+                return Ok(Action::Return(i64::from(index) + 1));
+            }
+        }
+        Ok(Action::Return(count.into()))
+    }
+
+    fn check_flags(&mut self, transfer: &Transfer<'_>) -> Result<(), Errno> {
+        if transfer.offset.is_some() {
+            Err(Errno(libc::ESPIPE))
+        } else if transfer.has_flag(libc::MSG_OOB) {
+            self.refuse("uses urgent TCP data", libc::EOPNOTSUPP)
+        } else if transfer.has_flag(libc::MSG_FASTOPEN) {
+            // As with `net.ipv4.tcp_fastopen = 0`.
+            Err(Errno(libc::EOPNOTSUPP))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn note_send_error(&mut self, call: &Call, fd: i32, flags: i32, errno: Errno) {
+        self.shared.charge_poll();
+        let is_stream = self.socket_of(call, fd).is_none_or(|socket| socket.protocol == Protocol::Tcp);
+        if errno == Errno::PIPE && is_stream && flags & libc::MSG_NOSIGNAL == 0 {
+            self.raise_sigpipe();
+        }
+    }
+
+    pub(super) fn raise_sigpipe(&mut self) {
+        let id = self.task().process;
+        self.post(
+            id,
+            Some(self.current),
+            Info::of_process(libc::SIGPIPE, libc::SI_USER, (id, self.process().user), 0),
+        );
+    }
+}
+
+impl Message {
+    pub(super) fn of(transfer: &Transfer<'_>, index: u32) -> Result<Self, Errno> {
+        let (Data::Message { header: first } | Data::Messages { headers: first, .. }) = transfer.data else {
+            return Ok(Self { buffers: transfer.buffers()?, header: None });
+        };
+        let (tracee, header) =
+            (transfer.call.tracee, first.wrapping_add(u64::from(index) * size_of::<mmsghdr>() as u64));
+        let [address, count] = tracee.read_words(header.wrapping_add(offset_of!(msghdr, msg_iov) as u64))?;
+        Ok(Self { buffers: vector(tracee, address, count)?, header: Some(header) })
+    }
+
+    pub(super) fn destination(&self, transfer: &Transfer<'_>) -> Result<Option<Address>, Errno> {
+        let [name, length] =
+            self.header.map_or(Ok(transfer.peer), |header| transfer.call.tracee.read_words(header))?;
+        Ok(Address::read(transfer.call.tracee, name, length)?.filter(|it| !it.0.is_empty()))
+    }
+
+    /// Fills the buffers after their first `skipped` bytes, and returns how much has fitted.
+    pub(super) fn scatter(
+        &self,
+        transfer: &Transfer<'_>,
+        mut skipped: usize,
+        bytes: &[u8],
+    ) -> Result<usize, Errno> {
+        let mut rest = bytes;
+        for &(address, length) in &self.buffers {
+            let start = skipped.min(length as usize);
+            let part;
+            (part, rest) = rest.split_at(rest.len().min(length as usize - start));
+            skipped -= start;
+            if !part.is_empty() {
+                transfer.call.tracee.write(address.wrapping_add(start as u64), part)?;
+            }
+        }
+        Ok(bytes.len() - rest.len())
+    }
+
+    pub(super) fn store_source(&self, transfer: &Transfer<'_>, source: &Address) -> Result<(), Errno> {
+        let name = match self.header {
+            Some(header) => (
+                transfer.call.tracee.read_words::<1>(header)?[0],
+                header + offset_of!(msghdr, msg_namelen) as u64,
+            ),
+            None => transfer.peer.into(),
+        };
+        if name.0 == 0 {
+            Ok(())
+        } else {
+            AddressBuffer::at(transfer.call.tracee, name)?.store(transfer.call.tracee, source)
+        }
+    }
+
+    /// Stores the result for one message of `sendmmsg` or `recvmmsg`.
+    pub(super) fn store_length(&self, transfer: &Transfer<'_>, length: usize) -> Result<(), Errno> {
+        let field =
+            self.header.expect("each message of a batch has a header") + offset_of!(mmsghdr, msg_len) as u64;
+        transfer.call.tracee.write(field, &(length as u32).to_ne_bytes())
+    }
+}
+
+fn may_wait(transfer: &Transfer<'_>, socket: &Socket) -> bool {
+    socket.is_blocking.get()
+        && !transfer.has_flag(MSG_DONTWAIT | MSG_ERRQUEUE)
+        && !transfer.has_file_flag(libc::RWF_NOWAIT)
+}
+
+/// As in Linux.
+pub(super) const TRANSFER_BYTES_MAX: usize = 0x7fff_f000;

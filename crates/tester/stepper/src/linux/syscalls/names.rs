@@ -1,0 +1,237 @@
+//! The calls on names and attributes. The host's table answers for its own files, and the kernel for the
+//! machine's.
+
+use std::os::unix::fs::MetadataExt as _;
+
+use super::requests::{self, Request};
+use super::{Action, Call, proc, status};
+use crate::channels::Name;
+use crate::files::attributes::DISK_DEVICE;
+use crate::files::inode::{Kind, WRITE};
+use crate::files::names::Entry;
+use crate::host::paths::{self, Target};
+use crate::host::tracee::Errno;
+use crate::linux::Stepper;
+use crate::linux::kernel::table::{self, Flag};
+use crate::{DiskUse, sys};
+
+impl Stepper {
+    pub(super) fn name_call(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let (request, flags) = requests::decode(call)?;
+        if paths::changes_files(call.number())
+            && let Some(stall) = self.stall_before_change(|_| describe_change(call, &request))
+        {
+            self.storage.activity.is_replacing_file |=
+                matches!(request, Request::Rename(_) | Request::Unlink);
+            return Ok(stall);
+        }
+        if let (Request::Access(_), Some(own)) = (&request, &self.tasks[&self.current].credentials)
+            && flags & libc::AT_EACCESS == 0
+        {
+            own.apply_real_ids_to(&mut self.host.caller);
+        }
+        let targets = self.targets(call)?;
+        if targets.iter().all(|target| target.file.entry.is_none()) || matches!(request, Request::Use) {
+            return self.on_machine(call, &request, flags, targets);
+        } else if targets
+            .iter()
+            .skip(usize::from(flags & libc::AT_EMPTY_PATH != 0))
+            .any(|it| it.name.is_empty())
+        {
+            return Err(Errno::NOENT);
+        } else if requests::needs_open_file(call) && is_only_path(call) {
+            return Err(Errno(libc::EBADF));
+        }
+        let (first, last) = (&targets[0].file, &targets[targets.len() - 1].file);
+        let (Some(entry), Some(other), true) = (&first.entry, &last.entry, first.mount == last.mount) else {
+            return Err(Errno(libc::EXDEV));
+        };
+        let result = self.in_table(call, request, entry, other)?;
+        self.replace_superseded(Some(call));
+        Ok(Action::Return(result))
+    }
+
+    /// The files that a call names.
+    pub(super) fn targets(&self, call: &Call) -> Result<Vec<Target>, Errno> {
+        if table::row(call.number()).has(Flag::OnDescriptor) {
+            return Ok(vec![self.host.target_of(call, call.fd(), &self.ids)?]);
+        }
+        let targets = self.host.targets(call, self)?;
+        if targets.iter().any(|target| proc::is_hidden(&target.file.shown)) {
+            Err(Errno::NOENT)
+        } else {
+            Ok(targets)
+        }
+    }
+
+    /// Lets the kernel run a call with its real paths.
+    pub(super) fn pass_with(&mut self, call: &Call, targets: Vec<Target>) -> Result<Action, Errno> {
+        self.on_path_use(call, &targets)?;
+        Ok(self.host.enter_with(call, targets, &self.ids)?.map_or(Action::Resume, Action::Return))
+    }
+
+    /// `other` is the second file of a link or a rename.
+    fn in_table(
+        &mut self,
+        call: &Call,
+        request: Request,
+        entry: &Entry,
+        other: &Entry,
+    ) -> Result<i64, Errno> {
+        if let Request::Watch(number, mask) = request {
+            return self.watch_in_table(call, number, entry, mask);
+        }
+        let (mut table, caller) = (self.storage.files.table(), &self.host.caller);
+        let inode = table.existing(entry);
+        match request {
+            Request::Status { buffer, is_extended } => {
+                status::write(call.tracee, buffer, &table.status(inode?)?, is_extended)?;
+            }
+            Request::DiskStatus(buffer) => {
+                let is_disk = table.device(inode?) == DISK_DEVICE;
+                let kind = if is_disk { libc::EXT4_SUPER_MAGIC } else { libc::TMPFS_MAGIC };
+                status::write_disk(call.tracee, buffer, kind as u64, is_disk && self.storage.is_full)?;
+            }
+            Request::Access(wanted) => table.check_access(caller, inode?, wanted)?,
+            Request::ReadLink(buffer, capacity) => {
+                return write_link(call, table.target(inode?).ok_or(Errno::INVAL)?, buffer, capacity);
+            }
+            Request::Create(kind, mode) => drop(table.create(caller, entry, kind, mode)?),
+            Request::CreateLink(target) => table.create_link(caller, entry, target)?,
+            Request::Link => table.link(caller, inode?, other)?,
+            Request::Unlink => table.unlink(caller, entry)?,
+            Request::RemoveFolder => table.remove_folder(caller, entry)?,
+            Request::Rename(how) => table.rename(caller, entry, other, how)?,
+            Request::Truncate(length) => {
+                match table.kind(inode?) {
+                    Kind::Regular => table.check_access(caller, inode?, WRITE)?,
+                    Kind::Folder => return Err(Errno::ISDIR),
+                    _ => return Err(Errno::INVAL),
+                }
+                table.set_length(caller, inode?, super::disk::allowed_length(call, length)?)?;
+            }
+            Request::SetMode(mode) => table.set_mode(caller, inode?, mode)?,
+            Request::SetOwner(user, group) => table.set_owner(caller, inode?, user, group)?,
+            Request::SetTimes(times) => table.set_times(caller, inode?, times)?,
+            Request::Attribute(name, buffer, capacity) => {
+                return write_value(
+                    call,
+                    &table.extended_attribute(caller, inode?, &name)?,
+                    buffer,
+                    capacity,
+                );
+            }
+            Request::ListAttributes(buffer, capacity) => {
+                return write_value(call, &table.extended_names(inode?), buffer, capacity);
+            }
+            Request::SetAttribute(name, value, how) => {
+                table.set_extended_attribute(caller, inode?, &name, value, how)?;
+            }
+            Request::Watch(..) | Request::Use => unreachable!("they have been handled"),
+        }
+        Ok(0)
+    }
+
+    fn on_machine(
+        &mut self,
+        call: &Call,
+        request: &Request,
+        flags: i32,
+        targets: Vec<Target>,
+    ) -> Result<Action, Errno> {
+        if let Some(result) = self.describe_terminal(call, request, flags, &targets[0]) {
+            return result.map(Action::Return);
+        } else if self.has_root()
+            && let Some(result) = self.answer_in_container(call, request, flags, &targets[0])?
+        {
+            return Ok(Action::Return(result));
+        }
+        let file = &targets[0].file;
+        match *request {
+            Request::Status { buffer, is_extended } => {
+                if let Some(status) =
+                    self.generated_status(call, file, flags & libc::AT_SYMLINK_NOFOLLOW == 0)
+                {
+                    return status::write(call.tracee, buffer, &status, is_extended)
+                        .map(|()| Action::Return(0));
+                }
+            }
+            Request::ReadLink(buffer, capacity) => {
+                if let Some(text) = self.socket_link(call, &file.real) {
+                    return write_link(call, text.as_bytes(), buffer, capacity).map(Action::Return);
+                }
+            }
+            Request::Watch(number, mask) => {
+                return self.watch_on_machine(call, number, file, mask).map(Action::Return);
+            }
+            Request::SetMode(_)
+            | Request::SetOwner(..)
+            | Request::SetTimes(_)
+            | Request::SetAttribute(..)
+                if !file.is_writable =>
+            {
+                return Err(Errno(libc::EROFS));
+            }
+            _ => {}
+        }
+        let new_pipe = matches!(request, Request::Create(Kind::Pipe, _)).then(|| file.real.clone());
+        let action = self.pass_with(call, targets)?;
+        if let Request::DiskStatus(buffer) = *request {
+            let result = self.complete(call);
+            self.host.finish(call.tracee);
+            if result == Some(0) {
+                let [kind] = call.tracee.read_words(buffer)?;
+                status::write_disk(call.tracee, buffer, kind, self.storage.is_full)?;
+            }
+        } else if let (Some(real), Action::Resume) = (new_pipe, &action) {
+            let result = self.complete(call);
+            self.host.finish(call.tracee);
+            if result == Some(0)
+                && let Ok(metadata) = real.metadata()
+            {
+                self.stack.channels().note_created(Name::on_machine(&metadata));
+            }
+        } else if matches!(request, Request::Use) {
+            // A process that another thread is starting may still have a new copy open for writing, which
+            // would keep the kernel from executing it.
+            drop(sys::SPAWNING.read());
+        }
+        Ok(action)
+    }
+}
+
+fn describe_change(call: &Call, request: &Request) -> DiskUse {
+    let (verb, path) = match request {
+        Request::Rename(_) => ("rename", paths::last_path(call)),
+        Request::Unlink => ("delete", paths::last_path(call)),
+        _ => ("change", None),
+    };
+    let name = path.as_ref().and_then(|path| path.rsplit(|&byte| byte == b'/').next());
+    DiskUse { verb, name: name.unwrap_or_default().to_vec(), bytes: 0 }
+}
+
+/// Whether the call's descriptor has `O_PATH`. Its link in /proc then permits nothing.
+fn is_only_path(call: &Call) -> bool {
+    let link = call.tracee.proc_path(&format!("fd/{}", call.fd()));
+    link.symlink_metadata().is_ok_and(|it| it.mode() & libc::S_IRWXU == 0)
+}
+
+/// The target of a link is cut off silently.
+pub(super) fn write_link(call: &Call, text: &[u8], buffer: u64, capacity: u64) -> Result<i64, Errno> {
+    if capacity as i32 <= 0 {
+        return Err(Errno::INVAL);
+    }
+    let text = &text[..text.len().min(capacity as u32 as usize)];
+    call.tracee.write(buffer, text).map(|()| text.len() as i64)
+}
+
+/// A buffer without capacity asks for the size.
+fn write_value(call: &Call, value: &[u8], buffer: u64, capacity: u64) -> Result<i64, Errno> {
+    match capacity {
+        0 => {}
+        _ if value.len() as u64 > capacity => return Err(Errno(libc::ERANGE)),
+        _ => call.tracee.write(buffer, value)?,
+    }
+    Ok(value.len() as i64)
+}

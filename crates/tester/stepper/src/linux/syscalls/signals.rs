@@ -1,0 +1,221 @@
+//! The calls that send, await and configure signals.
+
+use libc::{EPERM, ESRCH, SI_TKILL, SI_USER, SIGSEGV};
+
+use super::{Action, Call};
+use crate::host::call;
+use crate::host::tracee::Errno;
+use crate::linux::Stepper;
+use crate::linux::kernel::arch;
+use crate::linux::kernel::signals::{Handler, Info, Stack};
+use crate::linux::kernel::threads::{Until, Wait};
+use crate::shared::Phase;
+use crate::shared::clock::{Layout, TICK_NS};
+use crate::shared::quick::UNBLOCKABLE;
+
+/// How a call names the receivers of a signal.
+#[derive(Clone, Copy)]
+pub(super) enum Receiver {
+    /// A process, a group or all processes, as in `kill(2)`.
+    Processes(i32),
+    /// The thread's process, or 0 for any, and the thread.
+    Thread(i32, i32),
+    /// The process behind a descriptor.
+    Behind(i32),
+}
+
+/// The arguments of `rt_sigtimedwait`, which are addresses.
+struct SignalWait {
+    set: u64,
+    info: u64,
+    timeout: u64,
+}
+
+impl SignalWait {
+    fn of(call: &Call) -> Self {
+        assert_eq!(call.number(), libc::SYS_rt_sigtimedwait, "no other call accepts a signal");
+        let [set, info, timeout, ..] = call.arguments();
+        Self { set, info, timeout }
+    }
+}
+
+impl Stepper {
+    /// Sends SIGTERM to the program's main processes, which are left to stop their children. A shell without
+    /// a trap would not do that, so its children get the signal too. In a container, only the first process
+    /// gets it.
+    pub fn terminate(&mut self) {
+        self.input(Self::send_termination);
+    }
+
+    fn send_termination(&mut self) {
+        if self.has_root() {
+            return self.signal(libc::SIGTERM);
+        }
+        let is_wrapper = |id: i32| {
+            let process = &self.processes[&id];
+            let program = std::fs::read_link(process.tracee.proc_path("exe")).unwrap_or_default();
+            SHELLS.iter().any(|shell| program.ends_with(shell))
+                && !self.signals.handler(id, libc::SIGTERM).is_set()
+        };
+        let is_main = |id: &i32| self.processes.ancestors(*id).all(is_wrapper);
+        for id in self.processes.ids().filter(is_main).collect::<Vec<_>>() {
+            self.post(id, None, Info::of_process(libc::SIGTERM, SI_USER, (1, self.processes[&id].user), 0));
+        }
+    }
+
+    /// `given` is the address of a `siginfo_t`, or 0.
+    pub(super) fn send_signal(
+        &mut self,
+        call: &Call,
+        receiver: Receiver,
+        signal: i32,
+        given: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let own = self.task().process;
+        let (target, thread) = match receiver {
+            Receiver::Processes(id) => (id, None),
+            Receiver::Thread(process, id) => (process, Some(id)),
+            Receiver::Behind(fd) => (self.receiver_behind(fd)?, None),
+        };
+        if !(0..=64).contains(&signal) {
+            return Err(Errno::INVAL);
+        }
+        let mut info = Info::of_process(
+            signal,
+            if thread.is_some() { SI_TKILL } else { SI_USER },
+            (own, self.process().user),
+            0,
+        );
+        if given != 0 {
+            let bytes = call.tracee.read(given, size_of::<Info>())?;
+            for (field, &word) in info.0.iter_mut().zip(bytes.as_chunks().0).skip(1) {
+                *field = i32::from_ne_bytes(word);
+            }
+        }
+        let mut receivers: Vec<_> = if let Some(thread) = thread {
+            let found =
+                self.tasks.iter().find(|(_, it)| it.id == thread && [0, it.process].contains(&target));
+            let (&slot, task) = found.ok_or(Errno(ESRCH))?;
+            vec![(task.process, Some(slot))]
+        } else {
+            self.processes.receivers(own, target)?.into_iter().map(|id| (id, None)).collect()
+        };
+        let refused = receivers.extract_if(.., |&mut (id, _)| !self.may_signal(id, signal)).count();
+        if refused > 0 && receivers.is_empty() && target != -1 {
+            return Err(Errno::PERM);
+        }
+        for (id, slot) in receivers.into_iter().filter(|_| signal != 0) {
+            self.post(id, slot, info);
+        }
+        // A thread that gets a signal runs first.
+        Ok(self.suspend(Phase::RETURNING, 0, 0))
+    }
+
+    fn may_signal(&self, id: i32, signal: i32) -> bool {
+        let Some(own) = self.task().credentials.as_ref().filter(|_| id != self.task().process) else {
+            return true;
+        };
+        let target = &self.processes[&id];
+        own.may_signal(&self.credentials_of(target.tracee))
+            || signal == libc::SIGCONT && target.relations().session == self.process().relations().session
+    }
+
+    pub(super) fn set_handler(
+        &mut self,
+        call: &Call,
+        signal: i32,
+        new: u64,
+        old: u64,
+        size: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let id = self.task().process;
+        if !(1..=64).contains(&signal)
+            || size != 8
+            || new != 0 && matches!(signal, libc::SIGKILL | libc::SIGSTOP)
+        {
+            return Err(Errno::INVAL);
+        }
+        let before = self.signals.handler(self.task().process, signal);
+        if new != 0 {
+            let [address, flags, restorer, mask] = call.tracee.read_words(new)?;
+            let handler =
+                Handler { address, flags: flags & KNOWN_FLAGS, restorer, mask: mask & !UNBLOCKABLE };
+            self.signals.set_handler(id, signal, handler);
+        }
+        call.tracee.write_words(old, &[before.address, before.flags, before.restorer, before.mask])?;
+        Ok(Action::Return(0))
+    }
+
+    pub(super) fn set_signal_stack(&mut self, call: &Call, new: u64, old: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let before = self.task().stack;
+        let pointer = *call::sp(&mut { call.registers });
+        if new != 0 {
+            let words @ [_, flags, bytes] = call.tracee.read_words(new)?;
+            if before.contains(pointer) {
+                return Err(Errno(EPERM));
+            } else if flags as i32 & i32::MAX > libc::SS_DISABLE {
+                return Err(Errno::INVAL);
+            } else if flags as i32 & libc::SS_DISABLE == 0 && bytes < libc::MINSIGSTKSZ as u64 {
+                return Err(Errno(libc::ENOMEM));
+            }
+            self.task_mut().stack = Stack::of(words);
+        }
+        call.tracee.write_words(old, &before.words(pointer)).map(|()| Action::Return(0))
+    }
+
+    pub(super) fn list_pending_signals(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.charge_poll();
+        let set = self.signals.pending(self.current) & self.shared.thread().mask.get();
+        call.tracee.write_words(address, &[set]).map(|()| Action::Return(0))
+    }
+
+    pub(super) fn leave_handler(&mut self, call: &Call) -> Action {
+        self.shared.charge_file_call();
+        let mut registers = call.registers;
+        let Ok((mask, stack)) = arch::pop_frame(call.tracee, &mut registers) else {
+            self.kill_process(self.task().process, SIGSEGV);
+            return Action::Yield;
+        };
+        self.shared.thread().mask.set(mask & !UNBLOCKABLE);
+        if !self.task().stack.contains(*call::sp(&mut { call.registers })) {
+            self.task_mut().stack = Stack::of(stack);
+        }
+        Action::Jump(Box::new(registers))
+    }
+
+    pub(super) fn pause(&self, call: &Call) -> Action {
+        self.shared.clock.spend(TICK_NS);
+        call.wait(Until::Signal(0), None)
+    }
+
+    /// Handles `rt_sigsuspend`.
+    pub(super) fn pause_with_mask(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let [mask] = call.tracee.read_words(address)?;
+        let wait = Wait { mask: Some(mask & !UNBLOCKABLE), ..Wait::new(call, Until::Signal(0), None) };
+        Ok(Action::Wait(Box::new(wait)))
+    }
+
+    pub(super) fn wait_for_signal(&self, call: &Call) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let SignalWait { set, timeout, .. } = SignalWait::of(call);
+        let [set] = call.tracee.read_words(set)?;
+        let timeout_ns = (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
+        Ok(call.wait(Until::Signal(set), timeout_ns.transpose()?.and_then(|it| self.deadline_after(it))))
+    }
+
+    /// Ends an `rt_sigtimedwait` that no handler has interrupted.
+    pub(super) fn accept_signal(&mut self, call: &Call, set: u64) -> Result<Action, Errno> {
+        let info = self.signals.take(self.current, set).ok_or(Errno::AGAIN)?;
+        call.tracee
+            .write_words(SignalWait::of(call).info, &info.words())
+            .map(|()| Action::Return(info.signal().into()))
+    }
+}
+
+const SHELLS: [&str; 4] = ["sh", "dash", "bash", "busybox"];
+/// Linux clears the flags of `sigaction` that it does not know.
+const KNOWN_FLAGS: u64 = 0xdc00_0807;

@@ -3,6 +3,7 @@
 
 pub(super) mod accounts;
 pub(super) mod commands;
+pub(super) mod launch;
 pub(super) mod loading;
 pub(super) mod relocation;
 
@@ -11,10 +12,10 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use super::Stepper;
+use super::kernel::injection::TRAP;
 use super::kernel::language::Language;
 use super::kernel::trace_error::TraceError;
 use super::kernel::{arch, area};
-use super::scheduler::switching::TRAP;
 use crate::host::call;
 use crate::host::execution::Execution;
 use crate::host::tracee::{Errno, Tracee};
@@ -22,41 +23,46 @@ use crate::shared::BASE;
 
 impl Stepper {
     /// Prepares a process that is stopped at the end of `execve`, before its first instruction.
-    pub(super) fn prepare_image(&mut self, tracee: Tracee) {
+    pub(crate) fn prepare_image(&mut self, tracee: Tracee) {
         match self.prepare_memory(tracee) {
-            Err(TraceError::Died) if self.has_root() && !self.tasks.contains_key(&self.current) => return,
-            Err(error) => self.fail(error),
+            Err(TraceError::Died)
+                if self.kernel.has_root() && !self.kernel.tasks.contains_key(&self.kernel.current) =>
+            {
+                return;
+            }
+            Err(error) => self.kernel.fail(error),
             Ok(()) => {}
         }
         let executable = self.shown_executable(tracee);
         let language = Language::of(&executable);
-        if let Ok(process) = self.process_of(tracee) {
+        if let Ok(process) = self.kernel.process_of(tracee) {
             process.executable = executable.into();
             process.language = language;
         }
-        self.shared.slot(self.current).is_interpreted.set(language.is_interpreted());
+        self.kernel.shared.slot(self.kernel.current).is_interpreted.set(language.is_interpreted());
         self.on_image_prepared();
     }
 
     fn shown_executable(&mut self, tracee: Tracee) -> PathBuf {
-        match self.process_of(tracee).ok().and_then(|process| process.program_file) {
-            Some(inode) => self.storage.files.table().nominal_path(inode),
-            None => self.host.shown(&self.executable_of(tracee).1),
+        match self.kernel.process_of(tracee).ok().and_then(|process| process.program_file) {
+            Some(inode) => self.kernel.storage.files.table().nominal_path(inode),
+            None => self.kernel.interceptor.shown(&self.kernel.executable_of(tracee).1),
         }
     }
 
     /// The kernel has put the real path at `address` and named the process after it, so both are corrected.
     fn restore_name(&mut self, tracee: Tracee, address: u64) -> Result<(), TraceError> {
-        let Some(mut name) = self.host.take_executed_name() else { return Ok(()) };
+        let Some(mut name) = self.kernel.interceptor.take_executed_name() else { return Ok(()) };
         let last_part = name.iter().rposition(|&byte| byte == b'/').map_or(0, |slash| slash + 1);
         name.resize(tracee.read_string(address)?.len(), 0);
         tracee.write(address, &name)?;
-        self.inject(tracee, libc::SYS_prctl, &[libc::PR_SET_NAME as u64, address + last_part as u64])
+        self.kernel
+            .inject(tracee, libc::SYS_prctl, &[libc::PR_SET_NAME as u64, address + last_part as u64])
             .map(drop)
     }
 
     fn prepare_memory(&mut self, tracee: Tracee) -> Result<(), TraceError> {
-        self.finish_call(tracee)?;
+        self.kernel.finish_call(tracee)?;
         let mut registers = tracee.registers().ok_or(TraceError::Died)?;
         if !arch::has_64_bits(&registers) {
             return Err(TraceError::Unexpected("it must have 64 bits"));
@@ -66,24 +72,25 @@ impl Stepper {
         // The trap takes the place of the first instructions until the guest is there.
         let first = tracee.read(start, TRAP_BYTES)?;
         tracee.patch(start, &area::GUEST[..TRAP_BYTES])?;
-        self.process_of(tracee)?.trap = start;
-        let execution = self.host.execution.take();
+        self.kernel.process_of(tracee)?.trap = start;
+        let execution = self.kernel.interceptor.execution.take();
         let program = execution.iter().flat_map(|it| &it.program).map(|it| it.file.as_raw_fd());
-        let given: Vec<_> = std::iter::once(self.shared.file.as_raw_fd()).chain(program).collect();
-        let numbers = self.give_files(tracee, &given, stack - 2048)?;
+        let given: Vec<_> = std::iter::once(self.kernel.shared.file.as_raw_fd()).chain(program).collect();
+        let numbers = self.kernel.give_files(tracee, &given, stack - 2048)?;
         let file = numbers[0];
         let code = libc::PROT_READ | libc::PROT_EXEC;
         let all = libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC;
         let arguments = [BASE, area::BYTES, all as u64, libc::MAP_SHARED as u64, file];
-        if self.inject(tracee, libc::SYS_mmap, &arguments)? != BASE {
-            self.fail(format!("it must leave the address {BASE:#x} free"));
+        if self.kernel.inject(tracee, libc::SYS_mmap, &arguments)? != BASE {
+            self.kernel.fail(format!("it must leave the address {BASE:#x} free"));
             return Err(TraceError::Failed);
         }
-        self.process_of(tracee)?.trap = TRAP;
+        self.kernel.process_of(tracee)?.trap = TRAP;
         tracee.patch(start, &first)?;
         self.relocate(tracee, &mut registers)?;
         let vector = auxiliary_vector(tracee, *call::sp(&mut registers))?;
-        self.process_of(tracee)?.auxiliary_vector = vector[0].0..vector[0].0 + 16 * (vector.len() as u64 + 1);
+        self.kernel.process_of(tracee)?.auxiliary_vector =
+            vector[0].0..vector[0].0 + 16 * (vector.len() as u64 + 1);
         for &(entry, kind, value) in &vector {
             let new = match kind {
                 libc::AT_EXECFN => {
@@ -91,14 +98,15 @@ impl Stepper {
                     value
                 }
                 libc::AT_RANDOM => {
-                    tracee.write(value, &self.entropy.bytes(16).collect::<Vec<_>>())?;
+                    tracee.write(value, &self.kernel.entropy.bytes(16).collect::<Vec<_>>())?;
                     value
                 }
                 // Map the replacement over the real vDSO, because some libraries ask the kernel for its
                 // address. The kernel may have sealed it.
                 libc::AT_SYSINFO_EHDR => {
                     let flags = (libc::MAP_PRIVATE | libc::MAP_FIXED) as u64;
-                    self.inject(tracee, libc::SYS_mmap, &[value, *VDSO_BYTES, code as u64, flags, file])
+                    self.kernel
+                        .inject(tracee, libc::SYS_mmap, &[value, *VDSO_BYTES, code as u64, flags, file])
                         .unwrap_or(BASE)
                 }
                 _ => arch::shown_capabilities(kind, value),
@@ -107,19 +115,23 @@ impl Stepper {
                 tracee.write_words(entry + 8, &[new])?;
             }
         }
-        self.inject(tracee, libc::SYS_close, &[file])?;
+        self.kernel.inject(tracee, libc::SYS_close, &[file])?;
         let has_loader = numbers.len() > 1 || vector.iter().any(|it| it.1 == libc::AT_BASE && it.2 != 0);
         if let Some(execution) = execution {
             self.finish_execution(tracee, execution, numbers.get(1).copied(), &vector)?;
         }
         // Where this is refused, a program that reads the CPU's counter gives different runs, which the
         // callers detect. On aarch64, it does not outlast an `execve`.
-        self.try_inject(tracee, libc::SYS_prctl, &[libc::PR_SET_TSC as u64, libc::PR_TSC_SIGSEGV as u64]);
-        self.trap_instructions(tracee, has_loader);
-        self.save_registers(self.current, &registers);
-        self.process_of(tracee)?.loaded = Some(self.current);
-        self.progress.is_kernel_due = false;
-        self.insist(call::leave_kernel(tracee, registers))
+        self.kernel.try_inject(
+            tracee,
+            libc::SYS_prctl,
+            &[libc::PR_SET_TSC as u64, libc::PR_TSC_SIGSEGV as u64],
+        );
+        self.kernel.trap_instructions(tracee, has_loader);
+        self.kernel.save_registers(self.kernel.current, &registers);
+        self.kernel.process_of(tracee)?.loaded = Some(self.kernel.current);
+        self.kernel.progress.is_kernel_due = false;
+        self.kernel.insist(call::leave_kernel(tracee, registers))
     }
 
     /// Does what the kernel cannot do for a container. `number` is the process's descriptor for its program.
@@ -130,7 +142,7 @@ impl Stepper {
         number: Option<u64>,
         vector: &[(u64, u64, u64)],
     ) -> Result<(), TraceError> {
-        let old = self.task().credentials();
+        let old = self.kernel.task().credentials();
         let (new, is_secure) = old.executed(execution.attributes.as_ref());
         let mut entries = vec![
             (libc::AT_UID, new.user.real.into()),
@@ -139,10 +151,10 @@ impl Stepper {
             (libc::AT_EGID, new.group.effective.into()),
             (libc::AT_SECURE, is_secure.into()),
         ];
-        self.process_mut().is_dumpable =
+        self.kernel.process_mut().is_dumpable =
             (old.user.real, old.group.real) == (old.user.effective, old.group.effective);
-        self.commit_credentials(new);
-        self.process_mut().program_file = execution.inode;
+        self.kernel.commit_credentials(new);
+        self.kernel.process_mut().program_file = execution.inode;
         let find = |kind| {
             vector
                 .iter()
@@ -155,7 +167,8 @@ impl Stepper {
         let loaded = match loaded.transpose() {
             // Linux does the same with a damaged program, since the old one is gone.
             Err(TraceError::Call { .. } | TraceError::Memory(_)) => {
-                self.kill_process(self.task().process, libc::SIGSEGV);
+                let process = self.kernel.task().process;
+                self.kernel.kill_process(process, libc::SIGSEGV);
                 return Err(TraceError::Died);
             }
             result => result?,
@@ -164,7 +177,7 @@ impl Stepper {
         for (kind, value) in entries {
             tracee.write_words(find(kind)?.0 + 8, &[value])?;
         }
-        self.register_program(tracee, loaded.as_ref(), self.process().auxiliary_vector.clone())
+        self.register_program(tracee, loaded.as_ref(), self.kernel.process().auxiliary_vector.clone())
     }
 }
 

@@ -1,6 +1,7 @@
 //! The emulated kernel.
 
 pub(super) mod addresses;
+pub(super) mod aio;
 #[cfg_attr(target_arch = "x86_64", path = "kernel/arch/x86_64.rs")]
 #[cfg_attr(target_arch = "aarch64", path = "kernel/arch/aarch64.rs")]
 pub(super) mod arch;
@@ -11,8 +12,11 @@ pub(super) mod credentials;
 pub(super) mod descriptors;
 pub(super) mod environment;
 pub(super) mod ids;
+pub(super) mod injection;
 pub(super) mod interfaces;
+pub(super) mod ipc;
 pub(super) mod language;
+pub(super) mod layout;
 pub(super) mod lifecycle;
 pub(super) mod limits;
 #[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "kernel/loops/absent.rs")]
@@ -20,15 +24,18 @@ pub(super) mod loops;
 pub(super) mod mailboxes;
 pub(super) mod missing;
 pub(super) mod network_stack;
+pub(super) mod observer;
 pub(super) mod open_files;
 pub(super) mod operands;
 pub(super) mod priorities;
+pub(super) mod process_view;
 pub(super) mod processes;
 pub(super) mod redials;
 pub(super) mod robust;
 pub(super) mod setup;
 pub(super) mod shared_words;
 pub(super) mod sharing;
+pub(super) mod signal_sources;
 pub(super) mod signals;
 pub(super) mod slow_start;
 pub(super) mod storage;
@@ -39,4 +46,268 @@ pub(super) mod threads;
 pub(super) mod timers;
 pub(super) mod trace_error;
 pub(super) mod vdso;
+pub(super) mod waits;
 pub(super) mod watchdog;
+
+use std::io;
+use std::ops::{Deref, DerefMut};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use ovid_sorted::{SortedMap, SortedSet};
+
+use self::addresses::LatestSpace;
+use self::aio::Aio;
+use self::area::Area;
+use self::bridges::Bridges;
+use self::descriptors::Descriptors;
+use self::ids::Ids;
+use self::interfaces::Interface;
+use self::ipc::{Segment, Semaphores};
+use self::network_stack::NetworkStack;
+use self::observer::Observer;
+use self::open_files::Copies;
+use self::processes::Processes;
+use self::redials::Redials;
+use self::setup::Private;
+use self::shared_words::SharedWords;
+use self::signals::Signals;
+use self::slow_start::SlowStart;
+use self::storage::Storage;
+use self::streams::Streams;
+use self::terminals::Terminals;
+use self::threads::Task;
+use self::timers::Timers;
+use self::waits::Progress;
+use self::watchdog::Watchdog;
+use crate::host::Interceptor;
+use crate::host::tracee::Tracee;
+use crate::net::Network;
+use crate::shared::random::Random;
+use crate::{Error, Files, Incident, IncidentKind, Notice, Program, Resource, Root};
+
+/// The state of one host's Linux.
+///
+/// The stepper owns a kernel with its concrete observers. That dereferences to a plain `Kernel`, which has
+/// all the methods and is all that a handler gets. There the observers are only a `dyn Observer`.
+pub(crate) struct Kernel<O: ?Sized = dyn Observer> {
+    /// With the real paths of its folder and its report file.
+    pub(crate) program: Rc<Program>,
+    pub(crate) is_server: bool,
+    pub(crate) interceptor: Interceptor,
+    pub(crate) private: Rc<Private>,
+    pub(crate) watchdog: Rc<Watchdog>,
+
+    // Threads and time.
+    pub(crate) shared: Area,
+    /// All threads by their slots, and the slot of the one that runs or ran last.
+    pub(crate) tasks: SortedMap<usize, Task>,
+    pub(crate) current: usize,
+    pub(crate) progress: Progress,
+    pub(crate) slow_start: SlowStart,
+
+    // Processes and what they own.
+    pub(crate) processes: Processes,
+    pub(crate) ids: Ids,
+    pub(crate) signals: Signals,
+    pub(crate) timers: Timers,
+    pub(crate) descriptors: Descriptors,
+    pub(crate) streams: Streams,
+    pub(crate) terminals: Terminals,
+    pub(crate) storage: Storage,
+    pub(crate) shared_words: SharedWords,
+    latest_space: LatestSpace,
+    pub(crate) aio: Aio,
+    pub(crate) semaphores: Semaphores,
+    pub(crate) segments: Vec<Segment>,
+    /// Separate from the schedule, so that a program's use of random numbers does not change that.
+    pub(crate) entropy: Random,
+
+    // The channels, and the network that only a server has.
+    pub(crate) net: Rc<NetworkStack>,
+    pub(crate) interfaces: Vec<Interface>,
+    pub(crate) redials: Redials,
+    pub(crate) bridges: Bridges,
+
+    // What the caller is told.
+    pub(crate) notices: SortedSet<Notice>,
+    pub(crate) incidents: Vec<Incident>,
+    pub(crate) failure: Option<Error>,
+    /// Only the last field can be unsized.
+    pub(crate) observers: O,
+}
+
+/// The parts of a kernel's copy that exist before it, because the copies of its open files refer to them.
+pub(crate) struct CopiedParts {
+    pub(crate) files: Files,
+    pub(crate) interceptor: Interceptor,
+    pub(crate) shared: Area,
+    pub(crate) net: Rc<NetworkStack>,
+    pub(crate) terminals: Terminals,
+    /// The forks, by their originals.
+    pub(crate) tracees: SortedMap<Tracee, Tracee>,
+}
+
+impl<O> Kernel<O> {
+    /// A kernel without processes. Also returns the standard streams for the first one.
+    pub(crate) fn new(
+        program: &Program,
+        files: Files,
+        network: Option<Box<dyn Network>>,
+        observers: O,
+    ) -> Result<(Self, Vec<OwnedFd>), Error> {
+        let unavailable = |error| Error::Start(format!("cannot prepare virtual time: {error}"));
+        let private = Private::new(program).map_err(unavailable)?;
+        let shared = Area::new().map_err(unavailable)?;
+        shared.schedule.0.set(program.seed);
+        let watchdog = Watchdog::of_this_thread()?;
+        watchdog.begin(&program.cancel, program.stall_limit, shared.mapping());
+        let (host, unwritten) = private.host(program).map_err(unavailable)?;
+        let program = setup::with_real_paths(program, &host, &files).map_err(unavailable)?;
+        let interceptor = Interceptor::new(&host, false, Some(files.clone())).map_err(unavailable)?;
+        interceptor.view.unwritten.replace(unwritten);
+        let (streams, standard_files) = Streams::open(&program).map_err(unavailable)?;
+        let first_id = match program.host.as_ref().and_then(|host| host.root.as_ref()) {
+            Some(root) => 1 + i32::from(root.has_init),
+            None => program.pid.clamp(2, 32_000) as i32,
+        };
+        // Both draw from the schedule, so another order would change every run.
+        let storage = Storage::new(files.clone(), &shared.schedule);
+        let entropy = Random::new(shared.schedule.number());
+        let kernel = Self {
+            interceptor,
+            private: Rc::new(private),
+            watchdog,
+            streams,
+            entropy,
+            shared: shared.clone(),
+            tasks: SortedMap::new(),
+            current: 0,
+            processes: Processes::default(),
+            ids: Ids::new(first_id),
+            descriptors: Descriptors::default(),
+            is_server: network.is_some() && program.host.is_some(),
+            net: Rc::new(NetworkStack::new(network, files, storage.program, shared)),
+            storage,
+            interfaces: interfaces::of_host(program.host.as_ref()),
+            program: Rc::new(program),
+            progress: Progress::default(),
+            slow_start: SlowStart::default(),
+            redials: Redials::default(),
+            bridges: Bridges::default(),
+            signals: Signals::default(),
+            shared_words: SharedWords::default(),
+            latest_space: LatestSpace::default(),
+            aio: Aio::default(),
+            semaphores: Semaphores::default(),
+            segments: Vec::new(),
+            timers: Timers::default(),
+            terminals: Terminals::default(),
+            notices: SortedSet::new(),
+            incidents: Vec::new(),
+            failure: None,
+            observers,
+        };
+        Ok((kernel, standard_files))
+    }
+
+    /// The state for a snapshot. Only a cache may be left out, since the copy must continue as the original.
+    pub(crate) fn duplicate(
+        &self,
+        copies: &mut impl Copies,
+        CopiedParts { files, interceptor, shared, net, terminals, tracees }: CopiedParts,
+        observers: O,
+    ) -> io::Result<Self> {
+        let tasks = self.tasks.iter().map(|(&slot, task)| Ok((slot, task.duplicate(copies)?)));
+        Ok(Self {
+            tasks: tasks.collect::<io::Result<_>>()?,
+            streams: self.streams.duplicate(copies)?,
+            descriptors: self.descriptors.duplicate(copies)?,
+            // A timerfd has a copy only once the descriptors have theirs.
+            timers: self.timers.duplicate(|file| copies.timer_file(file)),
+            storage: self.storage.duplicate(files),
+            ids: self.ids.duplicate(&tracees),
+            aio: self.aio.duplicate(copies),
+            processes: self.processes.duplicate(&tracees),
+            interceptor,
+            shared,
+            net,
+            terminals,
+            observers,
+            is_server: self.is_server,
+            current: self.current,
+            progress: self.progress,
+            shared_words: SharedWords::default(),
+            latest_space: LatestSpace::default(),
+            redials: self.redials.clone(),
+            slow_start: self.slow_start.clone(),
+            bridges: Bridges::default(),
+            private: Rc::clone(&self.private),
+            watchdog: Rc::clone(&self.watchdog),
+            program: Rc::clone(&self.program),
+            entropy: self.entropy.clone(),
+            interfaces: self.interfaces.clone(),
+            signals: self.signals.clone(),
+            semaphores: self.semaphores.clone(),
+            segments: self.segments.clone(),
+            notices: self.notices.clone(),
+            incidents: self.incidents.clone(),
+            failure: None,
+        })
+    }
+}
+
+impl<O: Observer + 'static> Deref for Kernel<O> {
+    type Target = Kernel;
+
+    fn deref(&self) -> &Kernel {
+        self
+    }
+}
+
+impl<O: Observer + 'static> DerefMut for Kernel<O> {
+    fn deref_mut(&mut self) -> &mut Kernel {
+        self
+    }
+}
+
+impl Kernel {
+    pub(crate) fn root(&self) -> Option<&Root> {
+        self.program.host.as_ref()?.root.as_ref()
+    }
+
+    pub(crate) fn has_root(&self) -> bool {
+        self.root().is_some()
+    }
+
+    /// The working directory with which the program starts, as it sees it.
+    pub(crate) fn first_directory(&self) -> PathBuf {
+        self.root()
+            .map_or_else(|| self.interceptor.shown(&self.program.folder), |root| root.directory.clone())
+    }
+
+    pub(crate) fn notice(&mut self, notice: Notice) {
+        log::debug!("stepper: the program {notice}");
+        if matches!(notice, Notice::Refused(_) | Notice::Missing(_)) {
+            self.note_incident(IncidentKind::Call(notice.clone()));
+        }
+        // Probes must not crowd out the notices that matter.
+        let is_probe = |notice: &Notice| matches!(notice, Notice::Missing(_));
+        if self.notices.iter().filter(|it| is_probe(it) == is_probe(&notice)).count() < NOTICES_MAX {
+            self.notices.insert(notice);
+        }
+    }
+
+    pub(crate) fn fail(&mut self, why: impl std::fmt::Display) {
+        log::debug!("stepper: control lost: {why}");
+        self.failure.get_or_insert_with(|| Error::Lost(why.to_string()));
+    }
+
+    pub(crate) fn exceed(&mut self, resource: Resource, process: Option<Tracee>) {
+        let name = process.map(|process| process.proc_file("comm")).unwrap_or_default();
+        self.failure.get_or_insert(Error::Limit(resource, name.trim_end().to_owned()));
+    }
+}
+
+const NOTICES_MAX: usize = 32;

@@ -12,8 +12,8 @@
 
 mod controls;
 mod events;
+mod kernel_events;
 
-use super::Stepper;
 use super::debug::call_log::CallLog;
 use super::debug::debuggers::{self, Agents};
 use super::debug::gdb::Debugging;
@@ -21,6 +21,7 @@ use super::kernel::threads::ThreadTable;
 use super::races::places::Probes;
 use super::races::preemption::Holds;
 use crate::host::call::Call;
+use crate::shared::random::Random;
 use crate::{Program, Step};
 
 pub(super) struct Observers {
@@ -66,11 +67,6 @@ impl Observers {
         Step { holds, hold_count, calls, ..step }
     }
 
-    /// Whether a thread has been stopped between two instructions, or before its call returns.
-    pub(super) fn delays(&self, slot: usize) -> bool {
-        self.holds.is_held(slot)
-    }
-
     /// When the next thread is due.
     pub(super) fn next_due(&self, threads: ThreadTable<'_>) -> u64 {
         if self.agents.is_steady() { self.agents.next_due(threads) } else { threads.shared.next_due() }
@@ -99,24 +95,9 @@ impl Observers {
         self.call_log.as_ref().is_some_and(|log| log.awaits_kernel(slot))
     }
 
-    /// Whether the program's code must not be patched.
-    pub(super) fn need_original_code(&self) -> bool {
-        self.debugging.is_tapped()
-    }
-
     /// Whether each change between two steps is kept for a replay.
     pub(super) fn need_inputs(&self) -> bool {
         self.debugging.is_tapped()
-    }
-
-    /// Whether the program may open sockets even if it is no server.
-    pub(super) fn need_sockets(&self) -> bool {
-        self.agents.is_loaded()
-    }
-
-    /// Whether no time may pass in this step.
-    pub(super) fn freeze_time(&self) -> bool {
-        self.agents.is_serving()
     }
 
     /// Whether the running thread makes a call only for a debugger, so that it must not change the schedule.
@@ -125,20 +106,15 @@ impl Observers {
         debuggers::is_request(call) || is_on_file && self.agents.is_importing_pdb(threads)
     }
 
-    /// Whether a thread works for a debugger, so that its output is no part of the run.
-    pub(super) fn own_thread(&self, slot: usize) -> bool {
-        self.agents.is_helper(slot)
+    /// Holds would disturb the steady schedule.
+    fn review_agents(&mut self, threads: ThreadTable<'_>, entropy: &mut Random) {
+        self.agents.review(threads, entropy);
+        self.holds.set_suspended(self.agents.is_steady());
     }
 
     /// The code under the breakpoints for holds, by process.
     #[cfg(feature = "gdb")]
     pub(super) fn originals(&self) -> Vec<(i32, super::races::places::Originals)> {
         self.holds.originals()
-    }
-}
-
-impl Stepper {
-    fn observed(&mut self) -> (&mut Observers, ThreadTable<'_>) {
-        (&mut self.observers, ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current })
     }
 }

@@ -15,22 +15,18 @@ mod pipes;
 mod vfork;
 
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::rc::Rc;
 
 use ovid_sorted::SortedMap;
 
 use self::files::Copier;
 use super::Stepper;
-use super::kernel::addresses::LatestSpace;
+use super::debug::gdb::Replay;
+use super::kernel::CopiedParts;
 use super::kernel::area::{self, Area};
-use super::kernel::open_files::Copies as _;
-use super::kernel::shared_words::SharedWords;
-use super::kernel::threads::{Blocked, Interest, State, Task, Until, Wait};
 use super::kernel::trace_error::TraceError;
-use super::scheduler::Progress;
 use crate::files::sparse;
-use crate::host::call::Call;
 use crate::host::tracee::Tracee;
 use crate::host::{Interceptor, ProcessIds as _};
 use crate::net::Network;
@@ -54,9 +50,13 @@ impl Stepper {
         files: Files,
         network: Option<Box<dyn Network>>,
     ) -> io::Result<Self> {
-        self.watchdog.begin(&self.program.cancel, self.program.stall_limit, self.shared.mapping());
+        self.kernel.watchdog.begin(
+            &self.kernel.program.cancel,
+            self.kernel.program.stall_limit,
+            self.kernel.shared.mapping(),
+        );
         let copy = self.copy_with(purpose, files, network);
-        self.watchdog.idle();
+        self.kernel.watchdog.idle();
         if let Err(error) = &copy {
             log::debug!("stepper: snapshot refused: {error}");
         }
@@ -69,32 +69,33 @@ impl Stepper {
         files: Files,
         network: Option<Box<dyn Network>>,
     ) -> io::Result<Self> {
-        let is_inside = !files.channels().has_names_on_machine() && self.bridges.is_empty();
+        let is_inside = !files.channels().has_names_on_machine() && self.kernel.bridges.is_empty();
         require(is_inside, "it uses a Unix socket or a named pipe outside its folders")?;
         let (mut forks, clones, descriptors) = self.fork_processes(purpose)?;
         let sets = self.epoll_sets(&descriptors).map_err(because("its epoll sets cannot be read"))?;
-        let host = self.host.duplicate(files.clone())?;
+        let interceptor = self.kernel.interceptor.duplicate(files.clone())?;
         let shared = Area::new()?;
-        sparse::copy(&self.shared.file, &shared.file, STATE - BASE..area::BYTES)?;
-        let stack = Rc::new(self.stack.duplicate(network, files.clone(), shared.clone()));
-        let mut copier = Copier::new(purpose, [self.storage.files.clone(), files], stack, shared);
+        sparse::copy(&self.kernel.shared.file, &shared.file, STATE - BASE..area::BYTES)?;
+        let stack = Rc::new(self.kernel.net.duplicate(network, files.clone(), shared.clone()));
+        let mut copier = Copier::new(purpose, [self.kernel.storage.files.clone(), files], stack, shared);
         copier.tracees.clone_from(&forks.0);
         copier.sources = Rc::clone(&self.memory_files);
-        copier.terminals = self.terminals.duplicate();
+        copier.terminals = self.kernel.terminals.duplicate();
         copier.copy_parcels()?;
         let held = copier.descriptors(&descriptors)?;
-        let mut copy = self.copy_state(&mut copier, host)?;
+        let mut copy = self.copy_state(&mut copier, interceptor)?;
         let tracees = std::mem::take(&mut forks.0);
-        copy.announce_processes();
+        copy.kernel.announce_processes();
         for (&original, &tracee) in &tracees {
-            copy.set_real_limit(tracee, libc::RLIMIT_NOFILE, [u64::MAX; 2])
+            copy.kernel
+                .set_real_limit(tracee, libc::RLIMIT_NOFILE, [u64::MAX; 2])
                 .map_err(because("its limits cannot be raised"))?;
             copy.replace_mappings(original, tracee, &mut copier)?;
             let files: Vec<_> = held.range((tracee, 0)..=(tracee, RawFd::MAX)).collect();
             copy.replace_descriptors(original, tracee, &files)
                 .map_err(because("its descriptors or locks cannot be replaced"))?;
         }
-        for segment in &mut copy.segments {
+        for segment in &mut copy.kernel.segments {
             segment.inode = segment.inode.map(|it| copier.inode(it));
         }
         if matches!(purpose, Purpose::Saving(_)) {
@@ -104,14 +105,14 @@ impl Stepper {
         copier.finish()?;
         let mut finish = || {
             clones.iter().try_for_each(|original| copy.finish_clone(*original, tracees[original]))?;
-            tracees.values().try_for_each(|&tracee| copy.enforce_limits(tracee))?;
+            tracees.values().try_for_each(|&tracee| copy.kernel.enforce_limits(tracee))?;
             sets.iter().try_for_each(|set| copy.fill_epoll_set(set, &held, |process| tracees[&process]))?;
             copy.replace_owners([&descriptors, &held], &tracees)
         };
         finish().map_err(because("its copy cannot be completed"))?;
         // A program that runs must be alone in holding its files open.
-        copy.descriptors.finish_copy(matches!(purpose, Purpose::Saving(_)).then_some(held));
-        copy.failure.take().map_or(Ok(copy), |error| Err(io::Error::other(error)))
+        copy.kernel.descriptors.finish_copy(matches!(purpose, Purpose::Saving(_)).then_some(held));
+        copy.kernel.failure.take().map_or(Ok(copy), |error| Err(io::Error::other(error)))
     }
 
     /// Also returns the originals that share their parent's memory, and the descriptors of all originals.
@@ -119,15 +120,20 @@ impl Stepper {
         let mut forks = Forks::default();
         let mut descriptors = SortedMap::new();
         let mut clones = Vec::new();
-        for id in self.processes.ids().collect::<Vec<_>>() {
-            let tracee = self.processes[&id].tracee;
+        for id in self.kernel.processes.ids().collect::<Vec<_>>() {
+            let tracee = self.kernel.processes[&id].tracee;
             descriptors
                 .extend(self.all_descriptors(tracee).map_err(because("its files cannot be accessed"))?);
-            let parent = self.processes.ancestors(id).next().map(|parent| self.processes[&parent].tracee);
+            let parent = self
+                .kernel
+                .processes
+                .ancestors(id)
+                .next()
+                .map(|parent| self.kernel.processes[&parent].tracee);
             let child = match parent {
                 Some(parent) if vfork::shares_memory(parent, tracee)? => {
-                    let has_own_filter = self.processes[&id].stops_at_ioctl
-                        != self.processes[&self.ids.shown(parent)].stops_at_ioctl;
+                    let has_own_filter = self.kernel.processes[&id].stops_at_ioctl
+                        != self.kernel.processes[&self.kernel.ids.shown(parent)].stops_at_ioctl;
                     require(!has_own_filter, "it is starting a process on a terminal")?;
                     clones.push(tracee);
                     vfork::clone_of(forks.0[&parent])
@@ -143,14 +149,14 @@ impl Stepper {
     }
 
     fn all_descriptors(&mut self, tracee: Tracee) -> Result<Table, TraceError> {
-        if let Some(held) = self.descriptors.held() {
+        if let Some(held) = self.kernel.descriptors.held() {
             let own = held.iter().filter(|(key, _)| key.0 == tracee);
             return Ok(own.map(|(&key, it)| (key, it.clone())).collect());
         }
-        let call = self.call_at_trap(tracee)?;
-        let keys: Vec<_> = self.open_files().filter(|key| key.0 == tracee).collect();
+        let call = self.kernel.call_at_trap(tracee)?;
+        let keys: Vec<_> = self.kernel.open_files().filter(|key| key.0 == tracee).collect();
         keys.into_iter()
-            .map(|key| Ok((key, self.host.fetch(&call, key.1).map_err(io::Error::from)?)))
+            .map(|key| Ok((key, self.kernel.interceptor.fetch(&call, key.1).map_err(io::Error::from)?)))
             .collect()
     }
 
@@ -160,56 +166,35 @@ impl Stepper {
         let advice = maps::advice_against_forks(tracee.0);
         for &[start, length, kind] in &advice {
             // The opposite advice has the next number.
-            self.try_inject(tracee, libc::SYS_madvise, &[start, length, kind + 1]);
+            self.kernel.try_inject(tracee, libc::SYS_madvise, &[start, length, kind + 1]);
         }
-        let call = self.call_at_trap(tracee)?;
-        let child =
-            self.fork(&call, 0, 0).map_err(|errno| TraceError::Call { number: libc::SYS_clone, errno });
+        let call = self.kernel.call_at_trap(tracee)?;
+        let child = self
+            .kernel
+            .fork(&call, 0, 0)
+            .map_err(|errno| TraceError::Call { number: libc::SYS_clone, errno });
         for arguments in &advice {
-            self.try_inject(tracee, libc::SYS_madvise, arguments);
+            self.kernel.try_inject(tracee, libc::SYS_madvise, arguments);
         }
         child
     }
 
     /// Everything that the stepper itself knows. The result owns the new processes.
-    fn copy_state(&self, copier: &mut Copier<'_>, host: Interceptor) -> io::Result<Self> {
-        let tasks = self.tasks.iter().map(|(&slot, task)| Ok((slot, copier.task(task)?)));
-        let tasks = tasks.collect::<io::Result<_>>()?;
-        Ok(Self {
-            streams: self.streams.duplicate(copier)?,
-            descriptors: self.descriptors.duplicate(copier)?,
-            timers: self
-                .timers
-                .duplicate(|file| copier.timer(file.as_ptr()).map(Rc::downgrade).unwrap_or_default()),
-            storage: self.storage.duplicate(copier.new_files.clone()),
-            stack: Rc::clone(&copier.stack),
-            ids: self.ids.duplicate(&copier.tracees),
-            aio: self.aio.duplicate(copier),
-            host,
+    fn copy_state(&self, copier: &mut Copier<'_>, interceptor: Interceptor) -> io::Result<Self> {
+        let parts = CopiedParts {
+            files: copier.new_files.clone(),
+            interceptor,
             shared: copier.shared.clone(),
-            progress: Progress { cpu: None, ..self.progress },
-            shared_words: SharedWords::default(),
-            memory_files: Rc::default(),
-            latest_space: LatestSpace::default(),
-            observers: self.observers.duplicate(),
-            redials: self.redials.clone(),
-            slow_start: self.slow_start.clone(),
-            bridges: super::Bridges::default(),
-            tasks,
-            processes: self.processes.duplicate(&copier.tracees),
-            private: Rc::clone(&self.private),
-            watchdog: Rc::clone(&self.watchdog),
-            program: Rc::clone(&self.program),
-            entropy: self.entropy.clone(),
-            interfaces: self.interfaces.clone(),
-            signals: self.signals.clone(),
+            net: Rc::clone(&copier.stack),
             terminals: copier.terminals.clone(),
-            semaphores: self.semaphores.clone(),
-            segments: self.segments.clone(),
-            notices: self.notices.clone(),
-            incidents: self.incidents.clone(),
-            failure: None,
-            ..*self
+            tracees: copier.tracees.clone(),
+        };
+        Ok(Self {
+            kernel: self.kernel.duplicate(copier, parts, self.kernel.observers.duplicate())?,
+            scheduler: self.scheduler.duplicate(),
+            memory_limit: self.memory_limit,
+            memory_files: Rc::default(),
+            replay: Replay::default(),
         })
     }
 
@@ -223,7 +208,7 @@ impl Stepper {
         let given: Vec<_> = files.iter().map(|(_, it)| it.file.as_raw_fd()).collect();
         let infos: Vec<_> =
             files.iter().map(|(key, _)| original.proc_file(&format!("fdinfo/{}", key.1))).collect();
-        let numbers = self.give_files(tracee, &given, STATE)?;
+        let numbers = self.kernel.give_files(tracee, &given, STATE)?;
         let moves = numbers
             .into_iter()
             .zip(files)
@@ -234,10 +219,10 @@ impl Stepper {
         for (from, to, info) in down.into_iter().chain(up.into_iter().rev()) {
             let flag = number_in(info, "flags:", 8)? & libc::O_CLOEXEC as u64;
             if from == to {
-                self.inject(tracee, libc::SYS_fcntl, &[to, libc::F_SETFD as u64, flag.min(1)])?;
+                self.kernel.inject(tracee, libc::SYS_fcntl, &[to, libc::F_SETFD as u64, flag.min(1)])?;
             } else {
-                self.inject(tracee, libc::SYS_dup3, &[from, to, flag])?;
-                self.inject(tracee, libc::SYS_close, &[from])?;
+                self.kernel.inject(tracee, libc::SYS_dup3, &[from, to, flag])?;
+                self.kernel.inject(tracee, libc::SYS_close, &[from])?;
             }
         }
         for (&(&(_, number), _), info) in files.iter().zip(&infos) {
@@ -258,7 +243,7 @@ impl Stepper {
         let command = match kind {
             "FLOCK" => {
                 let operation = if writes { libc::LOCK_EX } else { libc::LOCK_SH } | libc::LOCK_NB;
-                return self.inject(tracee, libc::SYS_flock, &[number, operation as u64]);
+                return self.kernel.inject(tracee, libc::SYS_flock, &[number, operation as u64]);
             }
             "POSIX" => libc::F_SETLK,
             "OFDLCK" => libc::F_OFD_SETLK,
@@ -266,61 +251,17 @@ impl Stepper {
         };
         let length = end.parse::<u64>().map_or(0, |end| end - start + 1);
         tracee.write_words(STATE, &[writes.into(), start, length, 0])?;
-        self.inject(tracee, libc::SYS_fcntl, &[number, command as u64, STATE])
+        self.kernel.inject(tracee, libc::SYS_fcntl, &[number, command as u64, STATE])
     }
 
     fn close_all(&mut self, tracee: Tracee) -> Result<(), TraceError> {
         // An older kernel lacks the call.
-        if self.inject(tracee, libc::SYS_close_range, &[0, u32::MAX.into()]).is_err() {
-            for (_, number) in self.open_files().filter(|key| key.0 == tracee).collect::<Vec<_>>() {
-                self.inject(tracee, libc::SYS_close, &[number as u64])?;
+        if self.kernel.inject(tracee, libc::SYS_close_range, &[0, u32::MAX.into()]).is_err() {
+            for (_, number) in self.kernel.open_files().filter(|key| key.0 == tracee).collect::<Vec<_>>() {
+                self.kernel.inject(tracee, libc::SYS_close, &[number as u64])?;
             }
         }
         Ok(())
-    }
-}
-
-impl Copier<'_> {
-    fn task(&mut self, task: &Task) -> io::Result<Task> {
-        let tracee = self.tracees[&task.tracee];
-        Ok(Task {
-            tracee,
-            state: self.state(&task.state, tracee)?,
-            name: task.name.clone(),
-            credentials: task.credentials.clone(),
-            ..*task
-        })
-    }
-
-    fn state(&mut self, state: &State, tracee: Tracee) -> io::Result<State> {
-        Ok(match state {
-            State::Attached(it, before) => State::Attached(*it, Box::new(self.state(before, tracee)?)),
-            State::Waiting(wait) => {
-                let call = Call { tracee, process: tracee, ..wait.call };
-                State::Waiting(Box::new(Wait { call, until: self.until(&wait.until)?, ..**wait }))
-            }
-            &State::Syncing(barrier) => State::Syncing(barrier),
-            &State::Parked(parked) => State::Parked(parked),
-            &State::Vforked(child) => State::Vforked(child),
-            State::Free => State::Free,
-        })
-    }
-
-    fn until(&mut self, until: &Until) -> io::Result<Until> {
-        let mut interest = |it: &Interest| io::Result::Ok(Interest { file: self.file(&it.file)?, ..*it });
-        Ok(match *until {
-            Until::Files(ref all) => Until::Files(all.iter().map(interest).collect::<io::Result<_>>()?),
-            Until::Retry(ref it) => Until::Retry(interest(it)?),
-            Until::Socket { interest: ref it, done, unread_min } => {
-                Until::Socket { interest: interest(it)?, done, unread_min }
-            }
-            Until::Input(ref file) => Until::Input(self.descriptor(file)?),
-            Until::Change(count) => Until::Change(count),
-            Until::Lock(count) => Until::Lock(count),
-            Until::Exit(count) => Until::Exit(count),
-            Until::Signal(set) => Until::Signal(set),
-            Until::Channel(ref it) => Until::Channel(Blocked { channel: self.channel(&it.channel), ..*it }),
-        })
     }
 }
 

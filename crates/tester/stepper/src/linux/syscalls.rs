@@ -1,6 +1,6 @@
 //! Decides what happens to each system call at which the filter stops a thread.
 
-pub(super) mod aio;
+mod aio;
 mod channels;
 mod container;
 mod control;
@@ -13,7 +13,7 @@ mod handlers;
 mod ids;
 mod inotify;
 mod ipc;
-pub(super) mod layout;
+mod layout;
 mod limits;
 mod listings;
 mod locks;
@@ -30,8 +30,8 @@ mod ptrace;
 mod quick;
 mod refused_options;
 pub(super) mod requests;
-pub(super) mod segments;
-pub(super) mod semaphores;
+mod segments;
+mod semaphores;
 mod signalfd;
 mod signals;
 mod sockets;
@@ -40,9 +40,9 @@ mod terminals;
 mod timers;
 mod transfers;
 mod users;
-mod zombies;
 
-use super::Stepper;
+pub(super) use self::quick::interrupt_quick_wait;
+use super::kernel::Kernel;
 use super::kernel::arch::libc;
 use super::kernel::open_files::File;
 use super::kernel::signals::RESTART;
@@ -54,66 +54,93 @@ use crate::shared::Phase;
 use crate::shared::clock::TICK_NS;
 use crate::{Notice, host};
 
+/// What a handler can reach. It has no path to the scheduler, the tracer or the snapshots.
+struct Syscall<'a> {
+    kernel: &'a mut Kernel,
+}
+
+/// Decides about a call of the running thread, whose process is at the seccomp stop.
+pub(super) fn dispatch(kernel: &mut Kernel, call: &Call) -> Result<Action, Errno> {
+    Syscall { kernel }.dispatch(call)
+}
+
+/// Completes a call whose wait is over. If it has to wait again, it keeps its deadline.
+pub(super) fn end_wait(kernel: &mut Kernel, wait: Wait, wake: Wake) -> Result<Action, Errno> {
+    Syscall { kernel }.end_wait(wait, wake)
+}
+
+/// Makes the last changes to a call that the real kernel is about to run.
+pub(super) fn pass(kernel: &mut Kernel, call: &Call) {
+    Syscall { kernel }.pass(call);
+}
+
+/// Whether no other thread or server can tell that a call has happened: bookkeeping, reading a file, and
+/// logging.
+pub(super) fn is_unobservable(kernel: &mut Kernel, call: &Call) -> bool {
+    Syscall { kernel }.is_unobservable(call)
+}
+
 impl Call {
     fn wait(&self, until: Until, deadline_ns: Option<u64>) -> Action {
         Action::Wait(Box::new(Wait::new(self, until, deadline_ns)))
     }
 }
 
-impl Stepper {
-    /// Whether no other thread or server can tell that a call has happened: bookkeeping, reading a file, and
-    /// logging.
-    pub(super) fn is_unobservable(&mut self, call: &Call) -> bool {
+impl Syscall<'_> {
+    fn is_unobservable(&mut self, call: &Call) -> bool {
         let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
         match call.number() {
             libc::SYS_open => second & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_openat => third & libc::O_ACCMODE == libc::O_RDONLY,
-            libc::SYS_read | libc::SYS_pread64 => self.descriptors.is_untracked_file(call.process, first),
+            libc::SYS_read | libc::SYS_pread64 => {
+                self.kernel.descriptors.is_untracked_file(call.process, first)
+            }
             // Python lists folders to find a module, such as pdb, unless it still has their listings.
             libc::SYS_close => {
-                self.descriptors.is_untracked_file(call.process, first)
-                    || self.process().language == super::kernel::language::Language::Python
-                        && self.descriptors.is_folder(call.process, first)
+                self.kernel.descriptors.is_untracked_file(call.process, first)
+                    || self.kernel.process().language == super::kernel::language::Language::Python
+                        && self.kernel.descriptors.is_folder(call.process, first)
             }
             libc::SYS_write | libc::SYS_writev
-                if matches!(first, 1 | 2) && self.descriptors.channel(call.process, first).is_none() =>
+                if matches!(first, 1 | 2)
+                    && self.kernel.descriptors.channel(call.process, first).is_none() =>
             {
                 let metadata = self.descriptor(call, first).ok().and_then(|it| it.metadata().ok());
                 metadata
-                    .and_then(|it| self.streams.output_stream(&it))
-                    .is_some_and(|stream| self.streams.is_log(stream))
+                    .and_then(|it| self.kernel.streams.output_stream(&it))
+                    .is_some_and(|stream| self.kernel.streams.is_log(stream))
             }
             libc::SYS_fcntl => commands::OF_DESCRIPTORS.contains(&second),
             number => table::row(number).has(Flag::Bookkeeping),
         }
     }
 
-    pub(super) fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
-        if let Some(pause) = self.pause_start(call) {
+    fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
+        if let Some(pause) = self.kernel.pause_start(call) {
             return Ok(pause);
         }
         if self.touches_kernel(call) {
-            self.catch_up_with_kernel();
-            self.touch_files();
-            self.prepare_files();
+            self.kernel.catch_up_with_kernel();
+            self.kernel.touch_files();
+            self.kernel.prepare_files();
         }
         let action = match handlers::of(call.number()) {
             Some(handler) => handler(self, call),
             None => self.reject(call.number()),
         };
-        self.descriptors.note_use(call.process, call.arguments()[0] as i32);
-        self.check_files();
-        self.report_hangups();
-        self.settle_channels();
+        self.kernel.descriptors.note_use(call.process, call.arguments()[0] as i32);
+        self.kernel.check_files();
+        self.kernel.report_hangups();
+        self.kernel.settle_channels();
         action
     }
 
     fn reject(&mut self, number: i64) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         log::debug!("stepper: call rejected name={}", table::name(number));
         match table::row(number).error() {
             Some(errno) => {
-                self.note_missing_call(number);
+                self.kernel.note_missing_call(number);
                 Err(errno)
             }
             None => self.refuse(&format!("uses the system call {}", table::name(number)), libc::ENOSYS),
@@ -122,15 +149,14 @@ impl Stepper {
 
     /// Handles `getcwd` and `uname`, which the interceptor answers when they are passed.
     fn pass_to_interceptor(&self, _: &Call) -> Action {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         Action::Pass
     }
 
-    /// Makes the last changes to a call that the kernel is about to run.
-    pub(super) fn pass(&mut self, call: &Call) {
+    fn pass(&mut self, call: &Call) {
         let number = call.number();
         if host::paths::is_handled(number) || host::sockets::is_handled(number) {
-            self.host.enter(call, &self.ids);
+            self.kernel.interceptor.enter(call, &self.kernel.ids);
         }
     }
 
@@ -138,7 +164,7 @@ impl Stepper {
     fn touches_kernel(&self, call: &Call) -> bool {
         let (row, arguments) = (table::row(call.number()), call.arguments());
         if row.has(Flag::Streaming) {
-            let file = self.descriptors.emulated(call.process, arguments[0] as i32);
+            let file = self.kernel.descriptors.emulated(call.process, arguments[0] as i32);
             !matches!(file, Some(File::Socket(_) | File::Channel(_)))
         } else if row.has(Flag::Quick) {
             !crate::shared::quick::is_quick(call.number(), arguments)
@@ -149,21 +175,20 @@ impl Stepper {
 
     /// Ends the thread's turn until `due_ns`, when its call returns `result`.
     fn suspend(&self, phase: Phase, result: i64, due_ns: u64) -> Action {
-        self.shared.end_turn(phase, result, due_ns);
+        self.kernel.shared.end_turn(phase, result, due_ns);
         Action::Yield
     }
 
-    /// Completes a call whose wait is over. If it has to wait again, it keeps its deadline.
-    pub(super) fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
+    fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
         let deadline_ns = wait.deadline_ns;
         let is_lock = matches!(wait.until, Until::Lock(_));
         if self.touches_kernel(&wait.call) {
-            self.prepare_files();
-            self.touch_files();
+            self.kernel.prepare_files();
+            self.kernel.touch_files();
         }
-        self.signals.set_temporary_mask(wait.mask.filter(|_| wake == Wake::Signal));
+        self.kernel.signals.set_temporary_mask(wait.mask.filter(|_| wake == Wake::Signal));
         let mut action = self.continue_call(wait, wake);
-        self.settle_channels();
+        self.kernel.settle_channels();
         if let Ok(Action::Wait(next)) = &mut action {
             next.is_retry = true;
             if !is_lock {
@@ -177,7 +202,7 @@ impl Stepper {
     fn continue_call(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
         let Wait { call, until, deadline_ns, closes, .. } = wait;
         // Another thread may have closed a descriptor of the call, and its number may be in use again.
-        let may_be_stale = closes != self.descriptors.closes();
+        let may_be_stale = closes != self.kernel.descriptors.closes();
         let is_aio = call.number() == libc::SYS_io_getevents;
         match (until, wake) {
             (Until::Files(_), _) => self.end_poll(&call, wake, deadline_ns),
@@ -203,13 +228,13 @@ impl Stepper {
         }
     }
 
-    pub(super) fn refuse<T>(&mut self, what: &str, errno: i32) -> Result<T, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        self.notice(Notice::Refused(what.to_owned()));
+    fn refuse<T>(&mut self, what: &str, errno: i32) -> Result<T, Errno> {
+        self.kernel.shared.clock.spend(TICK_NS);
+        self.kernel.notice(Notice::Refused(what.to_owned()));
         Err(Errno(errno))
     }
 
     fn deadline_after(&self, duration_ns: u64) -> Option<u64> {
-        self.shared.deadline(self.shared.clock.now() + duration_ns)
+        self.kernel.shared.deadline(self.kernel.shared.clock.now() + duration_ns)
     }
 }

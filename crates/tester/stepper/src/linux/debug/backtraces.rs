@@ -40,7 +40,7 @@ impl Stepper {
 impl Reader<'_> {
     fn read(&mut self, id: i32) -> ProcessStacks {
         let Self { program, cache, budget } = self;
-        let tracee = program.processes[&id].tracee;
+        let tracee = program.kernel.processes[&id].tracee;
         let modules = Modules::of(program, tracee, cache);
         let runtime = modules.runtime();
         let mut is_cut = false;
@@ -50,14 +50,14 @@ impl Reader<'_> {
             stack.id = Some(task.id);
             stack.is_blocked = program.waits_endlessly(slot);
             if matches!(runtime, Runtime::Native | Runtime::Node) {
-                stack.is_blocked &= program.shared.slot(slot).futex.get().value == CONTENDED_MUTEX;
+                stack.is_blocked &= program.kernel.shared.slot(slot).futex.get().value == CONTENDED_MUTEX;
                 if stack.is_blocked || budget.scope == StackScope::All {
                     is_cut |= budget.is_spent();
                     if !is_cut {
                         let addresses = unwinding::addresses(
                             |it| modules.table_at(it),
                             tracee,
-                            program.saved_registers(slot),
+                            program.kernel.saved_registers(slot),
                         );
                         stack.frames = addresses.into_iter().flat_map(|it| modules.frames_at(it)).collect();
                         budget.spend(&stack.frames);

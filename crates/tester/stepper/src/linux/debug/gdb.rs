@@ -34,21 +34,19 @@ mod traps;
 
 use std::cell::RefCell;
 use std::io;
-use std::os::fd::RawFd;
-use std::path::Path;
 use std::process::ExitStatus;
 use std::rc::{Rc, Weak};
 
 use self::driver::Outcome;
 pub(crate) use self::driver::{halts_at_fault, halts_before_death, run_or_halt};
-use self::file_uses::{Effect, Screen};
+use self::file_uses::Screen;
 use self::history::History;
 use self::session::Session;
 use self::tap::Tap;
-use crate::host::call::Call;
-use crate::host::paths::Target;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
+use crate::linux::kernel::Kernel;
+use crate::linux::kernel::observer::FileAccess;
 use crate::linux::kernel::processes::Processes;
 use crate::linux::kernel::storage::FileUse;
 use crate::{DebugPort, Error, Step};
@@ -56,12 +54,15 @@ use crate::{DebugPort, Error, Step};
 /// A session of GDB with the successive programs of one host. Dropping it ends the session.
 pub struct Gdb(Rc<RefCell<Session>>);
 
-/// A stepper's state for GDB. A replayed copy has only the tap.
+/// The observer of a program that GDB can show, or of a copy that replays it.
 #[derive(Default)]
 pub(crate) struct Debugging {
     tap: Option<Box<Tap>>,
-    attachment: Option<Box<Attachment>>,
 }
+
+/// The session and the history of a program. It has snapshots, so it is kept out of the kernel.
+#[derive(Default)]
+pub(crate) struct Replay(Option<Box<Attachment>>);
 
 struct Attachment {
     session: Weak<RefCell<Session>>,
@@ -91,18 +92,38 @@ impl Debugging {
     pub(crate) fn is_tapped(&self) -> bool {
         self.tap.is_some()
     }
+
+    /// Notes an access that no replay may repeat, and makes it fail in a replay.
+    pub(crate) fn screen(&self, kernel: &Kernel, access: FileAccess<'_>) -> Result<(), Errno> {
+        let Some(tap) = &self.tap else { return Ok(()) };
+        let screen = Screen {
+            tape: &tap.tape,
+            stretch: stretch_number(kernel),
+            view: &kernel.interceptor.view,
+            files: &kernel.storage.files,
+        };
+        let effect = match access {
+            FileAccess::Descriptor(number, kind) => screen.descriptor(kernel.task().tracee, number, kind),
+            FileAccess::Paths(call, targets) => screen.targets(call, &kernel.process_view(), targets),
+            FileAccess::Change(real) => screen.effect(real, FileUse::Change),
+        };
+        if let Some(effect) = effect? {
+            tap.note_effect(effect);
+        }
+        Ok(())
+    }
 }
 
 impl Stepper {
     /// Lets GDB show this program from now on. The run gets slower, but stays the same.
     pub fn set_gdb(&mut self, gdb: &Gdb) {
-        if self.observers.debugging.attachment.is_some() || gdb.0.borrow().is_over() {
+        if self.replay.0.is_some() || gdb.0.borrow().is_over() {
             return;
         }
-        remove_patches(&mut self.processes);
+        remove_patches(&mut self.kernel.processes);
         let attachment =
             Attachment { session: Rc::downgrade(&gdb.0), history: History::begin(self), exit: None };
-        self.observers.debugging.attachment = Some(Box::new(attachment));
+        self.replay.0 = Some(Box::new(attachment));
         gdb.0.borrow_mut().begin_program(self);
     }
 
@@ -112,15 +133,11 @@ impl Stepper {
     }
 
     fn tap(&self) -> &Tap {
-        self.observers.debugging.tap.as_ref().expect("a program that GDB can show has a tap")
+        self.kernel.observers.debugging.tap.as_ref().expect("a program that GDB can show has a tap")
     }
 
     fn tap_mut(&mut self) -> &mut Tap {
-        self.observers.debugging.tap.as_mut().expect("a program that GDB can show has a tap")
-    }
-
-    fn stretch_number(&self) -> u64 {
-        self.shared.mapping().calls().wrapping_add(self.shared.turns.get())
+        self.kernel.observers.debugging.tap.as_mut().expect("a program that GDB can show has a tap")
     }
 }
 
@@ -146,52 +163,27 @@ pub(crate) fn step(live: &mut Stepper, now_ns: u64) -> Option<Result<Step, Error
 
 /// Makes a change between two steps, and records it if the program has a history.
 pub(crate) fn input<T>(live: &mut Stepper, change: impl Fn(&mut Stepper) -> T + 'static) -> T {
-    let Some(mut attachment) = live.observers.debugging.attachment.take() else { return change(live) };
+    let Some(mut attachment) = live.replay.0.take() else { return change(live) };
     let result = attachment.history.change(live, change);
-    live.observers.debugging.attachment = Some(attachment);
+    live.replay.0 = Some(attachment);
     result
 }
 
-pub(crate) fn screen_descriptor(stepper: &mut Stepper, number: RawFd, kind: FileUse) -> Result<(), Errno> {
-    screen(stepper, |screen, stepper| screen.descriptor(stepper.task().tracee, number, kind))
-}
-
-pub(crate) fn screen_targets(stepper: &mut Stepper, call: &Call, targets: &[Target]) -> Result<(), Errno> {
-    screen(stepper, |screen, stepper| screen.targets(call, stepper, targets))
-}
-
-pub(crate) fn screen_change(stepper: &mut Stepper, real: &Path) -> Result<(), Errno> {
-    screen(stepper, |screen, _| screen.effect(real, FileUse::Change))
-}
-
-fn screen(
-    stepper: &mut Stepper,
-    check: impl FnOnce(&Screen<'_>, &Stepper) -> Result<Option<Effect>, Errno>,
-) -> Result<(), Errno> {
-    let Some(tap) = &stepper.observers.debugging.tap else { return Ok(()) };
-    let screen = Screen {
-        tape: &tap.tape,
-        stretch: stepper.stretch_number(),
-        view: &stepper.host.view,
-        files: &stepper.storage.files,
-    };
-    if let Some(effect) = check(&screen, stepper)? {
-        stepper.tap_mut().note_effect(effect);
-    }
-    Ok(())
+fn stretch_number(kernel: &Kernel) -> u64 {
+    kernel.shared.mapping().calls().wrapping_add(kernel.shared.turns.get())
 }
 
 fn with_session<T>(
     live: &mut Stepper,
     work: impl FnOnce(&mut Stepper, &mut Session, &mut Attachment) -> T,
 ) -> Option<T> {
-    let mut attachment = live.observers.debugging.attachment.take()?;
+    let mut attachment = live.replay.0.take()?;
     let Some(session) = attachment.session.upgrade().filter(|it| !it.borrow().is_over()) else {
         driver::remove_tap(live);
         return None;
     };
     let result = work(live, &mut session.borrow_mut(), &mut attachment);
-    live.observers.debugging.attachment = Some(attachment);
+    live.replay.0 = Some(attachment);
     Some(result)
 }
 

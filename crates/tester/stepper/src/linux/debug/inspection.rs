@@ -23,9 +23,9 @@ impl Stepper {
     }
 
     pub(crate) fn describe_state(&self, slot: usize) -> String {
-        let thread = self.shared.slot(slot);
+        let thread = self.kernel.shared.slot(slot);
         let timeout = if thread.due_ns.get() == NEVER { "" } else { WITH_TIMEOUT };
-        match (&self.tasks[&slot].state, thread.phase.get()) {
+        match (&self.kernel.tasks[&slot].state, thread.phase.get()) {
             (State::Waiting(wait), _) => describe_wait(wait),
             (State::Syncing(_), _) => "syncs a file".to_owned(),
             (State::Parked(_), _) => "runs in a loop without system calls".to_owned(),
@@ -38,17 +38,17 @@ impl Stepper {
 
     /// How many threads wait for a lock or for each other without a timeout.
     pub fn endless_waits(&self) -> usize {
-        self.tasks.keys().filter(|&&slot| self.waits_endlessly(slot)).count()
+        self.kernel.tasks.keys().filter(|&&slot| self.waits_endlessly(slot)).count()
     }
 
     pub(crate) fn waits_endlessly(&self, slot: usize) -> bool {
-        let thread = self.shared.slot(slot);
+        let thread = self.kernel.shared.slot(slot);
         thread.phase.get() == Phase::ON_FUTEX && thread.due_ns.get() == NEVER
     }
 
     /// The thread whose turns have taken the most real time.
     pub fn busiest_thread(&self) -> Option<BusyThread> {
-        let task = self.tasks.values().max_by_key(|task| task.real_time)?;
+        let task = self.kernel.tasks.values().max_by_key(|task| task.real_time)?;
         let &Task { id, process, real_time, .. } = task;
         Some(BusyThread { id, process, name: self.describe_thread(task), real_time })
     }
@@ -58,7 +58,7 @@ impl Stepper {
         let comm = task.tracee.proc_file("comm");
         let name = task.name();
         let program = comm.trim_end();
-        match self.slots_of(task.process).filter(|slot| self.tasks[slot].id < task.id).count() {
+        match self.kernel.slots_of(task.process).filter(|slot| self.kernel.tasks[slot].id < task.id).count() {
             _ if task.id == task.process => format!("the main thread of `{program}`"),
             // Java's launcher runs `main` in the first thread that it starts.
             1 if Language::of(Path::new(program)) == Language::Java => "the main thread of `java`".to_owned(),
@@ -69,7 +69,7 @@ impl Stepper {
 
     pub(crate) fn by_age(&self, selects: impl Fn(&Task) -> bool) -> Vec<(usize, &Task)> {
         let mut tasks: Vec<_> =
-            self.tasks.iter().map(|(&slot, task)| (slot, task)).filter(|it| selects(it.1)).collect();
+            self.kernel.tasks.iter().map(|(&slot, task)| (slot, task)).filter(|it| selects(it.1)).collect();
         tasks.sort_by_key(|(_, task)| task.id);
         tasks
     }
@@ -80,12 +80,12 @@ impl Stepper {
         let mut paths = Vec::new();
         for (number, process) in (1..).zip(self.working_processes()) {
             let path = |ending| PathBuf::from(format!("{}-{number}.{ending}", prefix.display()));
-            let tracee = self.processes[&process].tracee;
+            let tracee = self.kernel.processes[&process].tracee;
             let threads = self.by_age(|it| it.process == process);
             let threads: Vec<_> =
-                threads.iter().map(|(slot, task)| (task.id, self.saved_registers(*slot))).collect();
+                threads.iter().map(|(slot, task)| (task.id, self.kernel.saved_registers(*slot))).collect();
             core_file::write(tracee, &threads, &path("core"))?;
-            std::fs::copy(self.executable_of(tracee).0, path("exe"))?;
+            std::fs::copy(self.kernel.executable_of(tracee).0, path("exe"))?;
             paths.push(path("core"));
         }
         Ok(paths)
@@ -95,21 +95,19 @@ impl Stepper {
     /// so on SIGQUIT, and Python's `faulthandler` on SIGABRT. Only the master of 0.4.0 asks for this.
     pub fn request_stacks(&mut self) {
         for process in self.working_processes() {
-            let is_caught = |&signal: &i32| self.signals.handler(process, signal).is_set();
+            let is_caught = |&signal: &i32| self.kernel.signals.handler(process, signal).is_set();
             if let Some(signal) = [libc::SIGQUIT, libc::SIGABRT].into_iter().find(is_caught) {
-                self.post(
-                    process,
-                    None,
-                    Info::of_process(signal, libc::SI_USER, (1, self.processes[&process].user), 0),
-                );
+                let info =
+                    Info::of_process(signal, libc::SI_USER, (1, self.kernel.processes[&process].user), 0);
+                self.kernel.post(process, None, info);
             }
         }
     }
 
     /// The processes, without wrappers such as a shell that has started the server.
     pub(crate) fn working_processes(&self) -> Vec<i32> {
-        let waits_for_child = |slot| matches!(&self.tasks[&slot].state, State::Waiting(wait) if matches!(wait.until, Until::Exit(_)));
-        self.processes.ids().filter(|&id| !self.slots_of(id).all(waits_for_child)).collect()
+        let waits_for_child = |slot| matches!(&self.kernel.tasks[&slot].state, State::Waiting(wait) if matches!(wait.until, Until::Exit(_)));
+        self.kernel.processes.ids().filter(|&id| !self.kernel.slots_of(id).all(waits_for_child)).collect()
     }
 }
 

@@ -14,16 +14,16 @@ pub struct Keyboard(End);
 impl Stepper {
     /// Adds a terminal, which a command can open at [`Keyboard::path`].
     pub fn open_keyboard(&mut self) -> io::Result<Keyboard> {
-        let end = self.terminals.open_master(libc::O_RDWR)?;
+        let end = self.kernel.terminals.open_master(libc::O_RDWR)?;
         end.terminal().is_unlocked = true;
         Ok(Keyboard(end))
     }
 
     /// Types on a terminal whose window has this many rows and columns.
     pub fn press_keys(&mut self, Keyboard(end): &Keyboard, keys: &[u8], (rows, columns): (u16, u16)) {
-        self.resize_terminal(end, u64::from(columns) << 16 | u64::from(rows));
+        self.kernel.resize_terminal(end, u64::from(columns) << 16 | u64::from(rows));
         for signal in end.write(keys) {
-            self.signal_foreground(end, signal);
+            self.kernel.signal_foreground(end, signal);
         }
     }
 
@@ -35,11 +35,13 @@ impl Stepper {
         };
         let control = master.terminal().control;
         let foreground: Vec<_> =
-            control.iter().flat_map(|it| self.processes.members(it.foreground)).collect();
+            control.iter().flat_map(|it| self.kernel.processes.members(it.foreground)).collect();
         // A line editor turns the terminal's own editing off.
         let has_editor = !master.terminal().discipline.settings().is_canonical();
-        let all = self.tasks.iter().map(|(&slot, task)| match &task.state {
-            State::Waiting(wait) if !self.is_over(slot, wait) && !self.is_signalled(slot, wait.mask) => {
+        let all = self.kernel.tasks.iter().map(|(&slot, task)| match &task.state {
+            State::Waiting(wait)
+                if !self.kernel.is_over(slot, wait) && !self.is_signalled(slot, wait.mask) =>
+            {
                 match wait.interests() {
                     [only] if is_keys(only) && wait.deadline_ns.is_none() => Attention::Full,
                     several if several.iter().any(is_keys) => Attention::Divided,

@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::accounts;
+use super::launch::launch;
 use crate::files::inode::Caller;
 use crate::host::launch::Launch;
 use crate::linux::Stepper;
+use crate::linux::kernel::arch;
 use crate::linux::kernel::credentials::Credentials;
 use crate::linux::kernel::signals::Info;
 use crate::linux::kernel::threads::Task;
-use crate::linux::kernel::{arch, setup};
-use crate::{Command, Error, Program, Root};
+use crate::{Command, Error, Program};
 
 impl Stepper {
     /// Starts a command between two steps. Its output and its exit have this `number`. After
@@ -29,32 +30,45 @@ impl Stepper {
             return Err(Error::Start("the command is empty".to_owned()));
         };
         let refusal = |why: &str| Error::Start(format!("cannot start {}: {why}", name.display()));
-        if self.tasks.is_empty() {
+        if self.kernel.tasks.is_empty() {
             return Err(refusal("its host is not running"));
-        } else if !self.has_free_slot() {
+        } else if !self.kernel.has_free_slot() {
             return Err(refusal("its host has too many threads"));
         }
         let mut program =
-            Program { path: name.into(), arguments: arguments.to_vec(), ..(*self.program).clone() };
+            Program { path: name.into(), arguments: arguments.to_vec(), ..(*self.kernel.program).clone() };
         program
             .environment
             .get_or_insert_with(|| std::env::vars_os().collect())
             .extend(command.environment.clone());
-        let streams =
-            self.streams.open_for(number, &command.input).map_err(|error| refusal(&error.to_string()))?;
+        let streams = self
+            .kernel
+            .streams
+            .open_for(number, &command.input)
+            .map_err(|error| refusal(&error.to_string()))?;
         self.share_cpu();
-        self.watchdog.begin(&self.program.cancel, self.program.stall_limit, self.shared.mapping());
+        self.kernel.watchdog.begin(
+            &self.kernel.program.cancel,
+            self.kernel.program.stall_limit,
+            self.kernel.shared.mapping(),
+        );
         let started = self.spawn(program, Some((number, command)), streams);
-        self.watchdog.idle();
+        self.kernel.watchdog.idle();
         started
     }
 
     /// Kills the first process of a command and its group, if it still runs.
     pub fn kill_command(&mut self, number: u64) {
         self.input(move |stepper| {
-            let first = stepper.processes.ids().find(|id| stepper.processes[id].command == Some(number));
-            for id in first.iter().flat_map(|&group| stepper.processes.members(group)).collect::<Vec<_>>() {
-                stepper.kill_process(id, libc::SIGKILL);
+            let first = stepper
+                .kernel
+                .processes
+                .ids()
+                .find(|id| stepper.kernel.processes[id].command == Some(number));
+            for id in
+                first.iter().flat_map(|&group| stepper.kernel.processes.members(group)).collect::<Vec<_>>()
+            {
+                stepper.kernel.kill_process(id, libc::SIGKILL);
             }
         });
     }
@@ -63,21 +77,13 @@ impl Stepper {
     pub fn signal(&mut self, signal: i32) {
         self.input(move |stepper| {
             assert!((1..=64).contains(&signal), "there is no signal {signal}");
-            let Some(first) = stepper.processes.first() else { return };
+            let Some(first) = stepper.kernel.processes.first() else { return };
             if signal == libc::SIGKILL {
-                stepper.kill_process(first, signal);
+                stepper.kernel.kill_process(first, signal);
             } else {
-                stepper.post(first, None, Info::of_process(signal, libc::SI_USER, (0, 0), 0));
+                stepper.kernel.post(first, None, Info::of_process(signal, libc::SI_USER, (0, 0), 0));
             }
         });
-    }
-
-    pub(crate) fn root(&self) -> Option<&Root> {
-        self.program.host.as_ref()?.root.as_ref()
-    }
-
-    pub(crate) fn has_root(&self) -> bool {
-        self.root().is_some()
     }
 
     /// Leaves the new process stopped before its first instruction.
@@ -88,35 +94,36 @@ impl Stepper {
         streams: Vec<OwnedFd>,
     ) -> Result<(), Error> {
         let (number, command) = command.unzip();
-        let mut launch = setup::launch(&program, &self.storage.files, streams)
+        let mut launch = launch(&program, &self.kernel.storage.files, streams)
             .map_err(|error| Error::Start(format!("cannot prepare virtual time: {error}")))?;
-        self.host.caller = Caller::operator(0);
+        self.kernel.interceptor.caller = Caller::operator(0);
         let credentials = self.log_in(command, &mut launch)?;
         program.folder = self.real_directory(command)?;
-        if self.has_root() || command.is_some() {
+        if self.kernel.has_root() || command.is_some() {
             launch.paths = search_paths(&program.path, &launch);
         }
-        let tracee = self.host.launch(&program, launch)?;
-        let id = self.ids.add(tracee);
-        self.processes.add_leader(id, tracee, number);
-        self.signals.add_process(id, None);
-        self.storage.add_process(id, None);
-        self.streams.set_owner(number, self.host.caller.user);
-        self.announce_processes();
-        self.current = self.add_task(Task { credentials, ..Task::new(id, id, tracee) }, 0);
+        let tracee = self.kernel.interceptor.launch(&program, launch)?;
+        let id = self.kernel.ids.add(tracee);
+        self.kernel.processes.add_leader(id, tracee, number);
+        self.kernel.signals.add_process(id, None);
+        self.kernel.storage.add_process(id, None);
+        self.kernel.streams.set_owner(number, self.kernel.interceptor.caller.user);
+        self.kernel.announce_processes();
+        self.kernel.current = self.kernel.add_task(Task { credentials, ..Task::new(id, id, tracee) }, 0);
         if command.is_none() {
-            arch::describe_cpu(tracee, &self.shared);
+            arch::describe_cpu(tracee, &self.kernel.shared);
         }
         self.prepare_image(tracee);
         // The stepper has set the process up by now, which a low limit could have prevented.
         if let Some(limits) = &program.limits
-            && self.failure.is_none()
+            && self.kernel.failure.is_none()
         {
-            self.process_mut().limits.inherit(limits);
-            self.enforce_limits(tracee)
+            self.kernel.process_mut().limits.inherit(limits);
+            self.kernel
+                .enforce_limits(tracee)
                 .map_err(|error| Error::Start(format!("cannot set its limits: {error}")))?;
         }
-        self.failure.clone().map_or(Ok(()), Err)
+        self.kernel.failure.clone().map_or(Ok(()), Err)
     }
 
     /// In a container, finds the user, and adds the variables that Docker adds.
@@ -125,13 +132,15 @@ impl Stepper {
         command: Option<&Command>,
         launch: &mut Launch,
     ) -> Result<Option<Rc<Credentials>>, Error> {
-        let Some(root) = self.root() else { return Ok(None) };
+        let Some(root) = self.kernel.root() else { return Ok(None) };
         let user = command.and_then(|it| it.user.as_ref()).unwrap_or(&root.user);
-        let (credentials, home) = accounts::log_in(&self.storage.files, root, user)?;
-        credentials.apply_to(&mut self.host.caller);
-        for (name, value) in
-            [("HOME", Some(&*home)), ("HOSTNAME", self.host.name.as_deref()), ("PATH", Some(PATH))]
-        {
+        let (credentials, home) = accounts::log_in(&self.kernel.storage.files, root, user)?;
+        credentials.apply_to(&mut self.kernel.interceptor.caller);
+        for (name, value) in [
+            ("HOME", Some(&*home)),
+            ("HOSTNAME", self.kernel.interceptor.name.as_deref()),
+            ("PATH", Some(PATH)),
+        ] {
             if launch.environment.iter().all(|(other, _)| other != name) {
                 launch.environment.extend(value.map(|value| (name.into(), value.into())));
             }
@@ -139,20 +148,40 @@ impl Stepper {
         Ok(Some(Rc::new(credentials)))
     }
 
-    /// The working directory with which the program starts, as it sees it.
-    pub(crate) fn first_directory(&self) -> PathBuf {
-        self.root().map_or_else(|| self.host.shown(&self.program.folder), |root| root.directory.clone())
-    }
-
     fn real_directory(&self, command: Option<&Command>) -> Result<PathBuf, Error> {
-        let first = self.first_directory();
+        let first = self.kernel.first_directory();
         let shown = match command {
             Some(command) => first.join(command.directory.clone().unwrap_or_default()).components().collect(),
-            None if self.has_root() => first,
-            None => return Ok(self.program.folder.clone()),
+            None if self.kernel.has_root() => first,
+            None => return Ok(self.kernel.program.folder.clone()),
         };
-        let real = self.host.real_folder(&shown);
+        let real = self.kernel.interceptor.real_folder(&shown);
         real.map_err(|error| Error::Start(format!("cannot enter {}: {error}", shown.display())))
+    }
+
+    /// Sends SIGTERM to the program's main processes, which are left to stop their children. A shell without
+    /// a trap would not do that, so its children get the signal too. In a container, only the first process
+    /// gets it.
+    pub fn terminate(&mut self) {
+        self.input(Self::send_termination);
+    }
+
+    pub(crate) fn send_termination(&mut self) {
+        if self.kernel.has_root() {
+            return self.signal(libc::SIGTERM);
+        }
+        let is_wrapper = |id: i32| {
+            let process = &self.kernel.processes[&id];
+            let program = std::fs::read_link(process.tracee.proc_path("exe")).unwrap_or_default();
+            SHELLS.iter().any(|shell| program.ends_with(shell))
+                && !self.kernel.signals.handler(id, libc::SIGTERM).is_set()
+        };
+        let is_main = |id: &i32| self.kernel.processes.ancestors(*id).all(is_wrapper);
+        for id in self.kernel.processes.ids().filter(is_main).collect::<Vec<_>>() {
+            let info =
+                Info::of_process(libc::SIGTERM, libc::SI_USER, (1, self.kernel.processes[&id].user), 0);
+            self.kernel.post(id, None, info);
+        }
     }
 }
 
@@ -168,3 +197,4 @@ fn search_paths(name: &Path, launch: &Launch) -> Vec<PathBuf> {
 
 /// Docker's default.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const SHELLS: [&str; 4] = ["sh", "dash", "bash", "busybox"];

@@ -4,11 +4,8 @@
 //! auxiliary vector, as it always does. Only /proc/self/exe would tell the difference, so the view
 //! replaces it.
 
-use std::path::PathBuf;
-
 use libc::{MAP_ANONYMOUS, MAP_FIXED, MAP_PRIVATE, PROT_EXEC, PROT_READ, PROT_WRITE};
 
-use crate::host::ProcessIds as _;
 use crate::host::elf::{Elf, Header};
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
@@ -38,18 +35,18 @@ impl Stepper {
         let base = (*TOP / 3 * 2).saturating_sub(below) & !(alignments.fold(*PAGE, u64::max) - 1);
         let bias = if elf.is_movable { base } else { 0 };
         if bias + span.start < BASE + crate::linux::kernel::area::BYTES && BASE < bias + span.end {
-            self.fail(format!("it must leave the address {BASE:#x} free"));
+            self.kernel.fail(format!("it must leave the address {BASE:#x} free"));
             return Err(TraceError::Failed);
         }
         for segment in elf.segments() {
             self.map_segment(tracee, segment, bias, number)?;
         }
-        self.inject(tracee, libc::SYS_close, &[number])?;
+        self.kernel.inject(tracee, libc::SYS_close, &[number])?;
         if elf.headers.iter().any(|it| it.kind == libc::PT_GNU_STACK && it.access & PROT_EXEC != 0) {
             let access = PROT_READ | PROT_WRITE | PROT_EXEC | libc::PROT_GROWSDOWN;
-            self.inject(tracee, libc::SYS_mprotect, &[stack & !(*PAGE - 1), *PAGE, access as u64])?;
+            self.kernel.inject(tracee, libc::SYS_mprotect, &[stack & !(*PAGE - 1), *PAGE, access as u64])?;
         }
-        self.process_of(tracee)?.program_address = Some(bias + span.start);
+        self.kernel.process_of(tracee)?.program_address = Some(bias + span.start);
         Ok(Loaded { elf, bias })
     }
 
@@ -94,17 +91,7 @@ impl Stepper {
         .concat();
         tracee.write_words(STATE, &map)?;
         let arguments = [libc::PR_SET_MM as u64, libc::PR_SET_MM_MAP as u64, STATE, 8 * map.len() as u64];
-        self.inject(tracee, libc::SYS_prctl, &arguments).map(drop)
-    }
-
-    /// A path by which a process's program can be opened, and the one that its mappings have.
-    pub(crate) fn executable_of(&self, tracee: Tracee) -> (PathBuf, PathBuf) {
-        if let Some(path) = self.loaded_program(tracee) {
-            return (path.clone(), path);
-        }
-        let link = tracee.proc_path("exe");
-        let path = link.read_link().unwrap_or_default();
-        (link, path)
+        self.kernel.inject(tracee, libc::SYS_prctl, &arguments).map(drop)
     }
 
     fn map_segment(
@@ -120,7 +107,11 @@ impl Stepper {
         let mut start = address & !(*PAGE - 1);
         if segment.file_bytes > 0 {
             let offset = segment.offset.wrapping_sub(address - start);
-            self.inject(tracee, libc::SYS_mmap, &[start, file_end - start, access, flags, number, offset])?;
+            self.kernel.inject(
+                tracee,
+                libc::SYS_mmap,
+                &[start, file_end - start, access, flags, number, offset],
+            )?;
             start = file_end.next_multiple_of(*PAGE);
             if end > file_end && segment.access & PROT_WRITE != 0 {
                 tracee.write(file_end, &vec![0; (start - file_end) as usize])?;
@@ -128,7 +119,7 @@ impl Stepper {
         }
         if end > start {
             let access = access | (PROT_READ | PROT_WRITE) as u64;
-            self.inject(
+            self.kernel.inject(
                 tracee,
                 libc::SYS_mmap,
                 &[start, end - start, access, flags | MAP_ANONYMOUS as u64, u64::MAX],

@@ -13,8 +13,8 @@ use crate::host::call;
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
 use crate::linux::kernel::addresses::{CAN_MOVE_LANDMARKS, IS_RANDOM, Landmarks, PAGE, Space, TOP};
+use crate::linux::kernel::layout::file_alignment;
 use crate::linux::kernel::trace_error::TraceError;
-use crate::linux::syscalls::layout::file_alignment;
 use crate::maps::Mapping;
 
 /// Mappings that move together: a file with its zeroed data, the vDSO with its variables, or the stack.
@@ -46,7 +46,7 @@ impl Stepper {
         let mut stack = tracee.read(pointer, (parts.at(pointer)?.span().end - pointer) as usize)?;
         let mut vectors = Vectors::parse(&stack).ok_or(UNKNOWN_IMAGE)?;
         let landmarks = Landmarks::of(tracee).filter(|_| *CAN_MOVE_LANDMARKS);
-        let process = self.process_of(tracee)?;
+        let process = self.kernel.process_of(tracee)?;
         let room = process.limits.soft(libc::RLIMIT_STACK).saturating_add(STACK_GUARD_BYTES);
         process.mapping_ceiling = match landmarks {
             Some(_) => (*TOP - room.clamp(STACK_ROOM_BYTES_MIN, *TOP / 6 * 5)).next_multiple_of(*PAGE),
@@ -103,9 +103,9 @@ impl Stepper {
                     let arguments = [from + offset, bytes, bytes, flags, to + offset];
                     if part.path.as_os_str() == "[vdso]" {
                         // Some kernels refuse this. The replacement gets the new address in any case.
-                        self.try_inject(tracee, libc::SYS_mremap, &arguments);
+                        self.kernel.try_inject(tracee, libc::SYS_mremap, &arguments);
                     } else {
-                        self.inject(tracee, libc::SYS_mremap, &arguments)?;
+                        self.kernel.inject(tracee, libc::SYS_mremap, &arguments)?;
                     }
                 }
             }

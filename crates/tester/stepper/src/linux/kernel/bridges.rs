@@ -13,11 +13,11 @@ use std::path::Path;
 
 use libc::{POLLHUP, POLLIN, POLLOUT, SOCK_DGRAM, SOCK_STREAM, pollfd};
 
+use super::Kernel;
 use crate::channels::envelopes::Envelope;
 use crate::channels::sockets::Identity;
 use crate::channels::{Channels, Id, Name};
 use crate::errno::Errno;
-use crate::linux::Stepper;
 use crate::sys;
 
 #[derive(Default)]
@@ -37,6 +37,10 @@ struct Connection {
 }
 
 impl Bridges {
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.connections.is_empty()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.connections.is_empty() && self.relays.is_empty()
     }
@@ -112,7 +116,7 @@ impl Bridges {
     }
 
     /// Waits in real time until a connection can make progress. Returns whether one can.
-    fn wait(&self, table: &Channels, limit_ns: u64, events: i16) -> bool {
+    pub(crate) fn wait(&self, table: &Channels, limit_ns: u64, events: i16) -> bool {
         let entries = self.connections.iter().map(|it| it.poll_entry(table, events));
         let mut entries: Vec<_> = entries.filter(|entry| entry.events != 0).collect();
         // Input that is not wanted yet must not shorten the wait, and a flush has nothing to wait for.
@@ -178,26 +182,14 @@ impl Connection {
     }
 }
 
-impl Stepper {
+impl Kernel {
     /// Returns whether a wait on a socket may have ended.
     pub(crate) fn copy_bridges(&mut self) -> bool {
-        let has_changed = !self.bridges.is_empty() && self.bridges.copy(&mut self.stack.channels());
+        let has_changed = !self.bridges.is_empty() && self.bridges.copy(&mut self.net.channels());
         if has_changed {
-            self.stack.note_news();
+            self.net.note_news();
         }
         has_changed
-    }
-
-    /// Call this when all threads wait. Returns whether a wait on a socket may have ended.
-    pub(crate) fn await_bridges(&mut self) -> bool {
-        if self.copy_bridges() {
-            return true;
-        } else if self.bridges.connections.is_empty() {
-            return false;
-        }
-        let idle_ns = self.next_deadline().saturating_sub(self.shared.clock.now());
-        let is_ready = self.bridges.wait(&self.stack.channels(), idle_ns, POLLIN | POLLOUT);
-        is_ready && self.copy_bridges()
     }
 }
 

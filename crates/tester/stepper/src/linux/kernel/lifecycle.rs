@@ -1,20 +1,23 @@
 //! Tells each part of the stepper when a thread begins or ends, and when a process executes a program or
 //! dies.
 
+use std::rc::Rc;
+
 use libc::c_int;
 use log::debug;
+use ovid_sorted::SortedSet;
 
-use super::processes::Process;
-use super::robust;
+use super::credentials::Credentials;
+use super::processes::{Process, Processes};
 use super::threads::{State, Task, ThreadTable};
 use super::trace_error::TraceError;
+use super::{Kernel, robust};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
 use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase, THREADS_MAX};
 
-impl Stepper {
+impl Kernel {
     pub(crate) fn threads(&self) -> ThreadTable<'_> {
         ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current }
     }
@@ -118,7 +121,7 @@ impl Stepper {
         if let Some(verdict) = self.watchdog.verdict() {
             self.failure.get_or_insert(verdict);
         }
-        self.host.forget(tracee);
+        self.interceptor.forget(tracee);
         self.shared_words.forget(tracee);
         let id = self.ids.shown(tracee);
         let Some(process) = self.processes.get(id) else { return };
@@ -182,7 +185,7 @@ impl Stepper {
         self.signals.executed(id);
         self.timers.executed(id);
         self.storage.note_execution(id);
-        self.host.forget(tracee);
+        self.interceptor.forget(tracee);
         self.shared_words.forget(tracee);
         self.forget_files(tracee, ..);
         self.descriptors.retain(tracee, |number| tracee.inode(number).is_some());
@@ -190,8 +193,6 @@ impl Stepper {
         self.release_vfork_parent(id);
         self.shared.add_backlog(Price::Process);
         self.on_program_ended(id);
-        self.prepare_image(tracee);
-        self.on_program_loaded();
     }
 
     fn release_vfork_parent(&mut self, child: i32) {
@@ -207,5 +208,39 @@ impl Stepper {
     fn count_tasks(&self) {
         self.shared.alive.set(self.tasks.len());
         self.shared.slots_used.set(self.tasks.last_key_value().map_or(0, |(&slot, _)| slot + 1));
+    }
+
+    pub(crate) fn kill_processes(&mut self) {
+        let mut alive: SortedSet<Tracee> = self.processes.tracees().collect();
+        self.tasks.clear();
+        self.processes = Processes::default();
+        for tracee in &alive {
+            tracee.kill();
+        }
+        while let Some(&tracee) = alive.first() {
+            let gone = match self.interceptor.next_event_of(Some(tracee)) {
+                Ok((_, status)) if libc::WIFSTOPPED(status) => continue,
+                Ok((other, _)) => other,
+                Err(_) => tracee,
+            };
+            alive.remove(&gone);
+        }
+        self.touch_files();
+        // The real ids must not decide the order in which the peers see the connections close.
+        self.descriptors.close_all(|process| self.ids.shown(process));
+        if !self.bridges.is_empty() {
+            self.bridges.close(&mut self.net.channels());
+        }
+    }
+
+    /// Gives the running thread new credentials.
+    pub(crate) fn commit_credentials(&mut self, new: Credentials) {
+        assert_eq!(new.effective & !new.permitted, 0, "only a permitted capability is effective");
+        if new.is_other_identity_than(&self.task().credentials()) {
+            self.process_mut().is_dumpable = false;
+            self.process_mut().orphan_signal = 0;
+        }
+        self.process_mut().user = new.user.real;
+        self.task_mut().credentials = Some(Rc::new(new));
     }
 }

@@ -9,7 +9,10 @@ use std::sync::LazyLock;
 
 use libc::{RLIM_INFINITY as NONE, RLIMIT_NOFILE, RLIMIT_NPROC};
 
-use crate::host::tracee::Errno;
+use super::Kernel;
+use super::trace_error::TraceError;
+use crate::host::tracee::{Errno, Tracee};
+use crate::shared::STATE;
 use crate::{UserLimits, sys};
 
 /// The limits with which this process has started.
@@ -86,6 +89,36 @@ impl Limits {
             let _ = writeln!(text, "Max {name:21} {soft:20} {hard:20} {unit:width$}");
         }
         text
+    }
+}
+
+impl Kernel {
+    /// Makes the kernel enforce the limits that a process sees.
+    pub(crate) fn enforce_limits(&mut self, process: Tracee) -> Result<(), TraceError> {
+        let limits = self.process_of(process)?.limits;
+        enforced_by_kernel().try_for_each(|it| self.set_real_limit(process, it, limits.get(it)?))
+    }
+
+    /// The process may lose its general registers.
+    pub(crate) fn set_real_limit(
+        &mut self,
+        process: Tracee,
+        resource: u32,
+        [soft, hard]: [u64; 2],
+    ) -> Result<(), TraceError> {
+        let [_, most] = sys::limit(resource);
+        let mut limit = libc::rlimit { rlim_cur: soft.min(most), rlim_max: most };
+        // This hard limit has an effect of its own: it kills the process.
+        if resource == libc::RLIMIT_CPU {
+            limit.rlim_max = hard.min(limit.rlim_max);
+        }
+        // SAFETY: `limit` outlives the call, and the other pointer may be null.
+        if unsafe { libc::prlimit(process.0, resource, &raw const limit, std::ptr::null_mut()) } != 0 {
+            // The stepper is refused the limits of a process that has changed its user.
+            process.write_words(STATE, &[limit.rlim_cur, limit.rlim_max])?;
+            self.inject(process, libc::SYS_prlimit64, &[0, resource.into(), STATE])?;
+        }
+        Ok(())
     }
 }
 

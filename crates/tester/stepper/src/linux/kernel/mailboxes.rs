@@ -4,20 +4,20 @@
 use std::cell::Cell;
 use std::os::fd::RawFd;
 
+use super::Kernel;
+use super::injection::TAMPERED;
 use super::open_files::File;
 use crate::channels::envelopes::Envelope;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
-use crate::linux::scheduler::switching::TAMPERED;
 use crate::shared::mailboxes::{LOG_ENTRIES, Route, Transfer};
 use crate::shared::quick::number;
 
-impl Stepper {
+impl Kernel {
     /// Prepares the mailboxes for the running process.
     pub(crate) fn lend_sockets(&mut self) {
         self.update_routes();
-        self.stack.renew_mailboxes();
+        self.net.renew_mailboxes();
         let all = &self.shared.mailboxes;
         all.logged.set(0);
         all.settled.set(0);
@@ -73,13 +73,13 @@ impl Stepper {
         };
         match (self.descriptors.emulated(tracee, file)?, call) {
             (File::Socket(it), number::READ) => {
-                Some(self.stack.network().receive(it.id, length, false).ok()?.0.len())
+                Some(self.net.network().receive(it.id, length, false).ok()?.0.len())
             }
             (File::Socket(it), _) => {
                 let bytes = sent()?;
                 self.streams.record_sent(at_ns, &bytes);
                 self.storage.files.table().note_message();
-                self.stack.network().send(it.id, &bytes, None).ok()
+                self.net.network().send(it.id, &bytes, None).ok()
             }
             (File::Channel(it), number::READ) => Some(it.table().read_bytes(it.id, length).ok()?.len()),
             (File::Channel(it), _) => it.table().write(it.id, &sent()?, Envelope::default()).ok(),

@@ -12,12 +12,9 @@
 
 use std::sync::LazyLock;
 
-use libc::{ENOSYS, SYS_io_uring_setup, c_int, c_long};
+use libc::{SYS_io_uring_setup, c_int, c_long};
 
-use super::open_files::File;
-use super::table;
-use crate::host::call::Call;
-use crate::linux::Stepper;
+use super::{Kernel, table};
 use crate::shared::clock;
 use crate::{Incident, IncidentKind, Notice, Program};
 
@@ -26,18 +23,7 @@ pub(crate) fn is_watched(program: &Program, number: c_long) -> bool {
     number == SYS_io_uring_setup && program.reports_missing_calls && *HAS_IO_URING
 }
 
-impl Stepper {
-    /// Fails a call for which [`is_watched`] holds, as the filter would have.
-    pub(crate) fn fail_probe(&mut self, call: &Call) {
-        self.on_call_entered(call);
-        call.skip(-i64::from(ENOSYS));
-        self.on_call_returns(call.tracee, -i64::from(ENOSYS));
-        self.note_missing_call(call.number());
-        let has_alternative = self.slots_of(self.task().process).count() > 1
-            || self.descriptors.of(call.process).any(|(_, file)| matches!(file, File::Epoll(_)));
-        self.process_mut().needs_io_uring = !has_alternative;
-    }
-
+impl Kernel {
     pub(crate) fn note_missing_call(&mut self, number: c_long) {
         if self.program.reports_missing_calls && !table::row(number).has(table::Flag::OftenFails) {
             self.notice(Notice::Missing(format!("tries the system call {}", table::name(number))));

@@ -1,8 +1,8 @@
 //! What all sockets and channels of a program share: the network, the table of channels, and their
 //! [`mailboxes`](crate::shared::mailboxes).
 //!
-//! **Invariant.** After [`Stack::renew_mailboxes`], each mailbox is exact or empty. A socket changes only by
-//! a call of the program, which marks it as stale, or with a wake.
+//! **Invariant.** After [`NetworkStack::renew_mailboxes`], each mailbox is exact or empty. A socket changes
+//! only by a call of the program, which marks it as stale, or with a wake.
 
 use std::cell::{OnceCell, RefCell, RefMut};
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use crate::channels::{Channels, Id, Kind, News};
 use crate::net::{DRAINED, FAILED, Network, SocketId, State};
 use crate::shared::mailboxes::{BUFFER_BYTES, Mailbox, SOCKETS_MAX};
 
-pub(crate) struct Stack {
+pub(crate) struct NetworkStack {
     /// Only a server has one.
     pub(crate) network: Option<Rc<dyn Network>>,
     /// Takes the place of the network once its answers are recorded.
@@ -54,7 +54,7 @@ struct Owner {
     is_stale: bool,
 }
 
-impl Stack {
+impl NetworkStack {
     pub(crate) fn new(network: Option<Box<dyn Network>>, files: Files, program: u64, shared: Area) -> Self {
         Self {
             network: network.map(Rc::from),
@@ -254,7 +254,7 @@ impl Stack {
     }
 }
 
-impl Drop for Stack {
+impl Drop for NetworkStack {
     fn drop(&mut self) {
         self.channels().remove_program(self.program);
     }

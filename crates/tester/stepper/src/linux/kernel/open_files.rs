@@ -11,7 +11,7 @@ use libc::{AF_INET, AF_INET6, AF_NETLINK, EPOLLET, EPOLLONESHOT, POLLIN, c_int, 
 use ovid_sorted::SortedMap;
 
 use super::area::Area;
-use super::network_stack::{Source, Stack};
+use super::network_stack::{NetworkStack, Source};
 use super::terminals::End;
 use crate::channels::{Channels, Id, Kind, Mode};
 use crate::host::socket::Address;
@@ -39,12 +39,13 @@ pub(crate) trait Copies {
     fn channel(&mut self, original: &Rc<Channel>) -> Rc<Channel>;
     fn kernel_file(&mut self, original: &Descriptor) -> io::Result<Descriptor>;
     fn open_file(&mut self, original: &File) -> io::Result<File>;
+    fn timer_file(&self, original: &Weak<Descriptor>) -> Weak<Descriptor>;
 }
 
 /// Dropping it closes the socket.
 pub(crate) struct Socket {
     pub(crate) id: SocketId,
-    pub(crate) stack: Rc<Stack>,
+    pub(crate) stack: Rc<NetworkStack>,
     pub(crate) family: c_int,
     /// A Netlink socket is a UDP socket to the network.
     pub(crate) protocol: Protocol,
@@ -57,14 +58,14 @@ pub(crate) struct Socket {
 pub(crate) struct Channel {
     pub(crate) id: Id,
     pub(crate) kind: Kind,
-    pub(crate) stack: Rc<Stack>,
+    pub(crate) stack: Rc<NetworkStack>,
 }
 
 pub(crate) struct Epoll {
     /// The index of the set that has its sockets, in [`epolls`](crate::shared::epolls).
     pub(crate) set: u32,
     pub(crate) shared: Area,
-    pub(crate) stack: Rc<Stack>,
+    pub(crate) stack: Rc<NetworkStack>,
     /// A duplicate of the kernel's set, once that has had a member.
     pub(crate) kernel: OnceCell<Descriptor>,
     /// The value of [`TOUCHES`] when that set was last found without events.
@@ -184,7 +185,7 @@ impl Drop for Socket {
 }
 
 impl Channel {
-    pub(crate) fn hold(stack: &Rc<Stack>, id: Id) -> Rc<Self> {
+    pub(crate) fn hold(stack: &Rc<NetworkStack>, id: Id) -> Rc<Self> {
         stack.channels().hold(id, stack.program);
         Rc::new(Self { id, kind: stack.channels().kind(id), stack: Rc::clone(stack) })
     }

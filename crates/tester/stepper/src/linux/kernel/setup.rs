@@ -1,32 +1,16 @@
-//! Prepares a program's mounts and process for virtual time.
+//! Prepares a program's mounts for virtual time.
 
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::{addresses, cpu_info, environment, limits};
+use super::cpu_info;
 use crate::files::mounts::DEVICES;
-use crate::host::landlock;
-use crate::host::launch::Launch;
-use crate::linux::syscalls::filter;
 use crate::shared::clock::{BOOT_NS, SECOND_NS};
-use crate::{CPUS, Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTORY, capabilities, sys};
+use crate::{CPUS, Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTORY, sys};
 
 /// A temporary folder for the files that the stepper shows to a program. Dropping it deletes the folder.
 pub(crate) struct Private(pub(crate) PathBuf);
-
-pub(crate) fn launch(program: &Program, files: &Files, streams: Vec<OwnedFd>) -> io::Result<Launch> {
-    let host = given_host(program);
-    Ok(Launch {
-        streams,
-        environment: environment::variables(program).into_iter().collect(),
-        paths: Vec::new(),
-        filter: filter::program(program),
-        landlock: if host.mounts.is_empty() { None } else { landlock::ruleset(&host, files)? },
-        prepare: if host.root.is_some() { prepare_container } else { prepare },
-    })
-}
 
 /// Prepares the host's files, and returns the program with the real paths of its folder and its report file.
 pub(crate) fn with_real_paths(program: &Program, host: &Host, files: &Files) -> io::Result<Program> {
@@ -55,7 +39,7 @@ pub(crate) fn is_generated(real: &Path) -> bool {
 }
 
 /// The program's host, before virtual time adds to it.
-fn given_host(program: &Program) -> Host {
+pub(crate) fn given_host(program: &Program) -> Host {
     program.host.clone().unwrap_or_else(|| Host { mounts: program.mounts.clone(), ..Host::default() })
 }
 
@@ -67,23 +51,6 @@ fn own_folder(host: &Host, folder: &Path) -> Option<PathBuf> {
     let canonical = folder.canonicalize().unwrap_or_default();
     let mut own = host.mounts.iter().filter(|mount| mount.is_own());
     own.find(|mount| mount.real == folder || mount.real == canonical).map(|mount| mount.real.clone())
-}
-
-fn prepare() {
-    // SAFETY: the call takes no pointers.
-    unsafe { libc::umask(crate::files::inode::UMASK) };
-    limits::reset();
-    addresses::disable_randomization();
-}
-
-/// The calls that reach the kernel must give root the results that they give any other user. It only keeps
-/// its access to the files of images.
-fn prepare_container() {
-    prepare();
-    for number in (0..=capabilities::LAST).filter(|number| 1 << number != capabilities::DAC_OVERRIDE) {
-        // SAFETY: the option takes no pointer.
-        unsafe { sys::control(libc::PR_CAPBSET_DROP, number, 0) };
-    }
 }
 
 impl Private {

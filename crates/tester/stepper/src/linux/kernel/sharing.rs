@@ -5,14 +5,16 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::RangeBounds;
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::path::Path;
 
+use super::Kernel;
 use super::trace_error::TraceError;
 use crate::files::{Ino, PAGE, Trouble, sparse};
+use crate::host::ProcessIds as _;
 use crate::host::call::Call;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::maps::Mapping;
 use crate::shared::STATE;
 use crate::shared::clock::TICK_NS;
@@ -25,7 +27,7 @@ pub(crate) struct Description {
     pub(crate) descriptors: Vec<(Tracee, RawFd)>,
 }
 
-impl Stepper {
+impl Kernel {
     /// Brings the files up to date with the running thread, before one of its calls.
     pub(crate) fn prepare_files(&mut self) {
         self.report_closes();
@@ -33,9 +35,9 @@ impl Stepper {
         // Linux dates files by a coarse clock, so the next reading of the calendar is later.
         let lagging_ns = self.shared.clock.now().saturating_sub(TICK_NS);
         let now_ns = self.shared.clock.epoch_ns.get().saturating_add(lagging_ns);
-        self.host.caller = self.storage.caller(id, now_ns.into(), || tracee.proc_file("status"));
+        self.interceptor.caller = self.storage.caller(id, now_ns.into(), || tracee.proc_file("status"));
         if let Some(credentials) = &self.tasks[&self.current].credentials {
-            credentials.apply_to(&mut self.host.caller);
+            credentials.apply_to(&mut self.interceptor.caller);
         }
     }
 
@@ -111,7 +113,7 @@ impl Stepper {
                 continue;
             }
             let call = self.call_at_trap(process)?;
-            let file = self.host.fetch(&call, number).map_err(io::Error::from)?;
+            let file = self.interceptor.fetch(&call, number).map_err(io::Error::from)?;
             match found.iter_mut().find(|other| other.file.is_same_description(&file)) {
                 Some(other) => other.descriptors.push((process, number)),
                 None => found.push(Description { file, descriptors: vec![(process, number)] }),
@@ -185,6 +187,24 @@ impl Stepper {
             process.write(*address, page)?;
         }
         self.inject(process, libc::SYS_mprotect, &[start, length, access]).map(drop)
+    }
+}
+
+impl Kernel {
+    /// Drops the duplicates of descriptors that a process closes.
+    pub(crate) fn forget_files(&mut self, process: Tracee, numbers: impl RangeBounds<u32>) {
+        self.storage.note_closing(self.ids.shown(process), &numbers);
+        self.descriptors.forget(process, numbers);
+        self.touch_files();
+        self.progress.changes += 1;
+    }
+
+    /// The descriptors of all processes.
+    pub(crate) fn open_files(&self) -> impl Iterator<Item = (Tracee, i32)> {
+        self.processes.tracees().flat_map(|process| {
+            let entries = fs::read_dir(process.proc_path("fd")).into_iter().flatten();
+            entries.filter_map(move |entry| Some((process, entry.ok()?.file_name().to_str()?.parse().ok()?)))
+        })
     }
 }
 

@@ -326,7 +326,7 @@ impl Signals {
         signals.map(move |signal| (signal, self.handler(self.threads[&slot].process, signal)))
     }
 
-    fn process_mut(&mut self, id: i32) -> &mut OfProcess {
+    pub(crate) fn process_mut(&mut self, id: i32) -> &mut OfProcess {
         self.processes.get_mut(&id).expect("the process is alive")
     }
 

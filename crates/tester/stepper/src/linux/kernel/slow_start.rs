@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use ovid_sorted::SortedSet;
 
+use super::Kernel;
 use super::arch::libc;
 use super::threads::Action;
 use crate::host::call::Call;
-use crate::linux::Stepper;
 use crate::shared::Phase;
 
 #[derive(Clone, Default)]
@@ -35,15 +35,13 @@ enum Listeners {
     Past,
 }
 
-impl Stepper {
-    /// Makes the program pause up to `count` times while it starts. With 0, a present pause ends too.
-    pub fn start_slowly(&mut self, pause: Duration, count: u32) {
-        self.input(move |stepper| {
-            let (pause_ns, end_ns) = (pause.as_nanos() as u64, stepper.shared.clock.now());
-            stepper.slow_start = SlowStart { pause_ns, pauses_left: count, end_ns, ..SlowStart::default() };
-        });
+impl SlowStart {
+    pub(crate) fn new(pause: Duration, count: u32, now_ns: u64) -> Self {
+        Self { pause_ns: pause.as_nanos() as u64, pauses_left: count, end_ns: now_ns, ..Self::default() }
     }
+}
 
+impl Kernel {
     /// Holds the running thread before this call, if a pause is due.
     pub(crate) fn pause_start(&mut self, call: &Call) -> Option<Action> {
         let (now_ns, state) = (self.shared.clock.now(), &self.slow_start);

@@ -1,5 +1,6 @@
 //! A thread of the program, and what it can wait for.
 
+use std::io;
 use std::ops::Index;
 use std::rc::Rc;
 
@@ -7,7 +8,7 @@ use libc::pollfd;
 use ovid_sorted::SortedMap;
 
 use super::credentials::Credentials;
-use super::open_files::{Channel, File};
+use super::open_files::{Channel, Copies, File};
 use super::priorities::Priorities;
 use super::signals::Stack;
 use crate::channels::Side;
@@ -226,6 +227,20 @@ impl State {
             attachment.due_ns = 0;
         }
     }
+
+    fn duplicate(&self, tracee: Tracee, copies: &mut impl Copies) -> io::Result<Self> {
+        Ok(match self {
+            Self::Attached(it, before) => Self::Attached(*it, Box::new(before.duplicate(tracee, copies)?)),
+            Self::Waiting(wait) => {
+                let call = Call { tracee, process: tracee, ..wait.call };
+                Self::Waiting(Box::new(Wait { call, until: wait.until.duplicate(copies)?, ..**wait }))
+            }
+            &Self::Syncing(barrier) => Self::Syncing(barrier),
+            &Self::Parked(parked) => Self::Parked(parked),
+            &Self::Vforked(child) => Self::Vforked(child),
+            Self::Free => Self::Free,
+        })
+    }
 }
 
 impl Wait {
@@ -316,6 +331,37 @@ impl Task {
 
     pub(crate) fn name(&self) -> String {
         self.name.clone().unwrap_or_else(|| self.tracee.proc_file("comm").trim_end().to_owned())
+    }
+
+    pub(crate) fn duplicate(&self, copies: &mut impl Copies) -> io::Result<Self> {
+        let tracee = copies.process(self.tracee);
+        Ok(Self {
+            tracee,
+            state: self.state.duplicate(tracee, copies)?,
+            name: self.name.clone(),
+            credentials: self.credentials.clone(),
+            ..*self
+        })
+    }
+}
+
+impl Until {
+    fn duplicate(&self, copies: &mut impl Copies) -> io::Result<Self> {
+        let mut interest =
+            |it: &Interest| io::Result::Ok(Interest { file: copies.open_file(&it.file)?, ..*it });
+        Ok(match *self {
+            Self::Files(ref all) => Self::Files(all.iter().map(interest).collect::<io::Result<_>>()?),
+            Self::Retry(ref it) => Self::Retry(interest(it)?),
+            Self::Socket { interest: ref it, done, unread_min } => {
+                Self::Socket { interest: interest(it)?, done, unread_min }
+            }
+            Self::Input(ref file) => Self::Input(copies.kernel_file(file)?),
+            Self::Change(count) => Self::Change(count),
+            Self::Lock(count) => Self::Lock(count),
+            Self::Exit(count) => Self::Exit(count),
+            Self::Signal(set) => Self::Signal(set),
+            Self::Channel(ref it) => Self::Channel(Blocked { channel: copies.channel(&it.channel), ..*it }),
+        })
     }
 }
 

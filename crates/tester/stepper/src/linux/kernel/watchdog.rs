@@ -1,8 +1,8 @@
 //! Watches the running thread in real time. One watchdog serves all steppers of a thread.
 //!
-//! It interrupts a thread that computes for long, so that [`spinning`](crate::linux::scheduler::spinning) can preempt it. That
-//! is measured in the thread's CPU time, which does not depend on the machine's load. It kills a thread that
-//! is blocked in the kernel, and one whose run has been cancelled.
+//! It interrupts a thread that computes for long, so that [`spinning`](crate::linux::scheduler::spinning) can
+//! preempt it. That is measured in the thread's CPU time, which does not depend on the machine's load. It
+//! kills a thread that is blocked in the kernel, and one whose run has been cancelled.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};

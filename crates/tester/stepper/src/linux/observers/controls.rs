@@ -11,71 +11,71 @@ use crate::{Error, Hold, Preemption, Step};
 impl Stepper {
     /// Begins or stops holding threads between their system calls.
     pub fn set_preemption(&mut self, preemption: Option<Preemption>) {
-        self.input(move |stepper| stepper.observers.holds.configure(preemption));
+        self.input(move |stepper| stepper.kernel.observers.holds.configure(preemption));
     }
 
     /// Makes holds more frequent for a moment. Otherwise most of them would go to a server's heartbeats.
     pub fn expect_requests(&mut self) {
-        self.input(|stepper| stepper.observers.holds.expect_requests());
+        self.input(|stepper| stepper.kernel.observers.holds.expect_requests());
     }
 
     /// Asks for a hold that is long enough for a request to meet it, or withdraws that. Returns false if none
     /// can be expected.
     pub fn await_hold(&mut self, is_awaited: bool) -> bool {
         self.input(move |stepper| {
-            let (observers, threads) = stepper.observed();
+            let (observers, threads) = stepper.kernel.observed();
             observers.holds.set_awaited(threads, is_awaited)
         })
     }
 
     /// Whether that hold has yet to begin.
     pub fn is_hold_awaited(&self) -> bool {
-        self.observers.holds.is_awaited()
+        self.kernel.observers.holds.is_awaited()
     }
 
     /// Sets the number of the latest hold, so that several programs can share one sequence.
     pub fn set_hold_count(&mut self, count: u64) {
-        self.input(move |stepper| stepper.observers.holds.set_count(count));
+        self.input(move |stepper| stepper.kernel.observers.holds.set_count(count));
     }
 
     /// The holds that no step has reported yet.
     pub fn unreported_holds(&self) -> Vec<Hold> {
-        self.observers.holds.unreported(self.threads())
+        self.kernel.observers.holds.unreported(self.kernel.threads())
     }
 
     /// Lets pdb prompt. That alone does not change the run.
     pub fn set_terminal(&mut self, terminal: Rc<dyn Terminal>) {
-        self.observers.agents.set_terminal(terminal);
+        self.kernel.observers.agents.set_terminal(terminal);
     }
 
     /// Connects the program's agents, which need a network. A copy of the program needs its own client.
     pub fn set_client(&mut self, client: Rc<dyn Client>) {
-        self.observers.agents.set_client(client);
+        self.kernel.observers.agents.set_client(client);
     }
 
     /// Call this before the first step. One process at a time gets that of the agents which suits it.
     pub fn load_agent(&mut self, agents: &[Agent]) {
-        self.observers.agents.set_wanted(agents);
+        self.kernel.observers.agents.set_wanted(agents);
         self.on_program_loaded();
     }
 
     /// A step in which no time passes, and which ends as soon as the client lets the program run.
     pub fn serve_client(&mut self) -> Result<Step, Error> {
-        self.observers.agents.set_serving(true);
+        self.kernel.observers.agents.set_serving(true);
         let step = self.step(0);
-        self.observers.agents.set_serving(false);
+        self.kernel.observers.agents.set_serving(false);
         step
     }
 
     /// Whether a process has debugpy or the JVM's agent.
     pub fn has_agent(&self) -> bool {
-        self.observers.agents.is_loaded()
+        self.kernel.observers.agents.is_loaded()
     }
 
     /// The last few calls that have failed, oldest first and as in [`Step::calls`]. Routine errors such as
     /// `EAGAIN` are left out. This needs [`Program::logs_calls`](crate::Program::logs_calls).
     pub fn failed_calls(&self) -> Vec<String> {
-        self.observers.call_log.as_ref().map(CallLog::failures).unwrap_or_default()
+        self.kernel.observers.call_log.as_ref().map(CallLog::failures).unwrap_or_default()
     }
 
     /// Makes a change between two steps. A replay repeats only the changes that are made in this way.

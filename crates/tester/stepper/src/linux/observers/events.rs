@@ -1,20 +1,17 @@
-//! The events that the observers hear of, in the order of a step. Each passes on only what an observer needs,
-//! and carries out what it asks for.
+//! The scheduler's events, in the order of a step. Each passes on only what an observer needs, and
+//! carries out what it asks for.
 
 use std::ops::Range;
-use std::os::fd::RawFd;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use libc::{c_int, user_regs_struct};
 
 use crate::host::call::{self, Call};
-use crate::host::paths::Target;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::debug::debuggers::{self, Answer, Choice};
 use crate::linux::debug::gdb;
-use crate::linux::kernel::storage::FileUse;
+use crate::linux::kernel::Kernel;
 use crate::linux::kernel::threads::{Action, ThreadTable, Turn};
 use crate::linux::kernel::trace_error::TraceError;
 use crate::linux::races::places::{Probes, Subject};
@@ -32,12 +29,12 @@ impl Stepper {
     }
 
     pub(crate) fn on_step_begins(&mut self) {
-        let (observers, threads) = self.observed();
+        let (observers, threads) = self.kernel.observed();
         let (processes, provokes) = observers.holds.begin_step(threads);
         for process in processes {
             tend_places(self, process);
             if provokes {
-                let (observers, threads) = self.observed();
+                let (observers, threads) = self.kernel.observed();
                 observers.holds.provoke(threads, process);
             }
         }
@@ -45,36 +42,36 @@ impl Stepper {
 
     /// The waits are up to date, and a thread is about to be chosen.
     pub(crate) fn on_choice_begins(&mut self) {
-        if let Some(process) = self.observers.holds.take_newly_threaded() {
+        if let Some(process) = self.kernel.observers.holds.take_newly_threaded() {
             tend_places(self, process);
         }
-        let (observers, threads) = self.observed();
+        let (observers, threads) = self.kernel.observed();
         observers.holds.hand_over_gil(threads);
     }
 
     /// No signal decides the choice. Returns the thread that runs next, if any can.
     pub(crate) fn on_free_choice(&mut self) -> Option<usize> {
-        if self.observers.agents.is_steady() { pick_steadily(self) } else { self.shared.pick() }
+        if self.kernel.observers.agents.is_steady() { pick_steadily(self) } else { self.kernel.shared.pick() }
     }
 
     /// A thread that is new or has been delayed is about to get a turn.
     pub(crate) fn on_release(&mut self, slot: usize, is_signalled: bool) {
-        let next = *call::pc(&mut self.saved_registers(slot));
-        let (observers, threads) = self.observed();
+        let next = *call::pc(&mut self.kernel.saved_registers(slot));
+        let (observers, threads) = self.kernel.observed();
         if observers.holds.release(threads, slot, next, is_signalled) {
-            tend_places(self, self.tasks[&slot].process);
+            tend_places(self, self.kernel.tasks[&slot].process);
         }
     }
 
     /// The running thread may be another one than before.
     pub(crate) fn on_switch(&mut self) {
-        let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
-        self.observers.agents.adopt_role(threads, &mut self.entropy);
+        let (observers, threads, entropy) = self.kernel.observed_with_entropy();
+        observers.agents.adopt_role(threads, entropy);
     }
 
     /// The running thread's turn ends at a call.
     pub(crate) fn on_yield(&mut self) {
-        let (observers, threads) = self.observed();
+        let (observers, threads) = self.kernel.observed();
         observers.holds.note_wait(threads);
     }
 }
@@ -94,17 +91,21 @@ impl Stepper {
 
     /// Returns whether only an observer needs the stop.
     pub(crate) fn on_stop(&mut self, tracee: Tracee, status: c_int) -> bool {
-        if self.observers.probes.may_cause(self.task().process, status) && with_probes(self, Probes::visit) {
+        if self.kernel.observers.probes.may_cause(self.kernel.task().process, status) && visit_probe(self) {
             return true;
         }
-        let Some(log) = &mut self.observers.call_log else { return false };
-        let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
-        log.note_stop(threads, &self.host, tracee, status)
+        let Some(log) = &mut self.kernel.observers.call_log else { return false };
+        let threads = ThreadTable {
+            shared: &self.kernel.shared,
+            tasks: &self.kernel.tasks,
+            current: self.kernel.current,
+        };
+        log.note_stop(threads, &self.kernel.interceptor, tracee, status)
     }
 
     /// Handles a stop for SIGTRAP, if an observer has caused it.
     pub(crate) fn on_trap(&mut self, tracee: Tracee) -> Result<Option<Turn>, TraceError> {
-        let (observers, threads) = self.observed();
+        let (observers, threads) = self.kernel.observed();
         let Some((registers, verdict)) = observers.holds.reach_place(threads, tracee) else {
             return Ok(None);
         };
@@ -113,17 +114,17 @@ impl Stepper {
             Verdict::Held => true,
             Verdict::Open(visit) => {
                 // Whether a rival is known to be ready must not depend on how many stops the guest has saved.
-                self.progress.is_kernel_due = false;
-                self.update_waits();
-                let (observers, threads) = self.observed();
+                self.kernel.progress.is_kernel_due = false;
+                self.kernel.update_waits();
+                let (observers, threads) = self.kernel.observed();
                 observers.holds.weigh_rivals(threads, visit)
             }
         };
         if is_held {
-            self.save_registers(self.current, &registers);
+            self.kernel.save_registers(self.kernel.current, &registers);
             return Ok(Some(Turn::Ends));
         }
-        self.insist(tracee.set_registers(&registers))?;
+        self.kernel.insist(tracee.set_registers(&registers))?;
         Ok(Some(Turn::Continues))
     }
 
@@ -139,8 +140,8 @@ impl Stepper {
 
     /// The thread is about to run its own code, even if its call has not returned.
     pub(crate) fn on_user_code(&mut self) {
-        if let Some(log) = &mut self.observers.call_log {
-            log.abandon(self.current, self.shared.clock.now());
+        if let Some(log) = &mut self.kernel.observers.call_log {
+            log.abandon(self.kernel.current, self.kernel.shared.clock.now());
         }
     }
 }
@@ -148,7 +149,7 @@ impl Stepper {
 /// The calls of the running thread.
 impl Stepper {
     pub(crate) fn on_call_entered(&mut self, call: &Call) {
-        let (observers, threads) = self.observed();
+        let (observers, threads) = self.kernel.observed();
         if let Some(log) = &mut observers.call_log {
             log.begin(threads, call);
         }
@@ -156,9 +157,9 @@ impl Stepper {
 
     /// Returns whether the thread keeps its turn at the call, unless that is left to the scheduler.
     pub(crate) fn on_admission(&mut self, call: &Call) -> Option<bool> {
-        self.observers.agents.is_steady().then(|| {
-            let is_full = self.streams.is_full();
-            let (observers, threads) = self.observed();
+        self.kernel.observers.agents.is_steady().then(|| {
+            let is_full = self.kernel.streams.is_full();
+            let (observers, threads) = self.kernel.observed();
             observers.agents.admit(threads, call, is_full)
         })
     }
@@ -170,19 +171,25 @@ impl Stepper {
 
     /// The stepper has the call's result. Returns whether the turn ends before the thread gets it.
     pub(crate) fn on_call_answered(&mut self, call: &Call, result: i64) -> bool {
-        let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
-        let is_held = self.observers.holds.holds_after(threads, &self.descriptors, call, result);
+        let threads = ThreadTable {
+            shared: &self.kernel.shared,
+            tasks: &self.kernel.tasks,
+            current: self.kernel.current,
+        };
+        let is_held =
+            self.kernel.observers.holds.holds_after(threads, &self.kernel.descriptors, call, result);
         if is_held {
-            self.save_registers(self.current, &call.registers);
+            self.kernel.save_registers(self.kernel.current, &call.registers);
         }
         is_held
     }
 
     /// The call's result comes from the kernel, which may already have run it.
     pub(crate) fn on_call_passed(&mut self, tracee: Tracee) {
-        let is_due = self.observers.need_results() && self.process_of(tracee).is_ok_and(|it| it.is_at_entry);
-        let has_late_entry = self.host.has_late_entry;
-        let (observers, threads) = self.observed();
+        let is_due = self.kernel.observers.need_results()
+            && self.kernel.process_of(tracee).is_ok_and(|it| it.is_at_entry);
+        let has_late_entry = self.kernel.interceptor.has_late_entry;
+        let (observers, threads) = self.kernel.observed();
         match &mut observers.call_log {
             Some(log) if is_due => log.await_kernel(threads.current, has_late_entry),
             Some(log) => log.end_in_kernel(threads, tracee),
@@ -191,161 +198,97 @@ impl Stepper {
     }
 
     pub(crate) fn on_call_returns(&mut self, tracee: Tracee, result: i64) {
-        let (observers, threads) = self.observed();
+        let (observers, threads) = self.kernel.observed();
         if let Some(log) = &mut observers.call_log {
             log.end(threads, tracee, result);
         }
     }
 }
 
-/// The running thread is about to use a file. An observer can make its call fail.
+/// The start of a program.
 impl Stepper {
-    /// Returns the real file to open instead of `name`, if any.
-    pub(crate) fn on_open(&mut self, name: &[u8]) -> Result<Option<PathBuf>, Errno> {
-        if self.observers.probes.awaits(self.task().process, name) {
-            with_probes(self, Probes::start_java);
-        }
-        let language = self.process().language;
-        let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
-        self.observers.agents.redirect_import(threads, language, &self.private, name)
-    }
-
-    pub(crate) fn on_descriptor_use(&mut self, number: RawFd, kind: FileUse) -> Result<(), Errno> {
-        gdb::screen_descriptor(self, number, kind)
-    }
-
-    /// For a call on names or attributes that the kernel is about to run.
-    pub(crate) fn on_path_use(&mut self, call: &Call, targets: &[Target]) -> Result<(), Errno> {
-        gdb::screen_targets(self, call, targets)
-    }
-
-    /// For any other change to a real path.
-    pub(crate) fn on_file_change(&mut self, real: &Path) -> Result<(), Errno> {
-        gdb::screen_change(self, real)
-    }
-}
-
-/// The lives of threads and programs.
-impl Stepper {
-    /// The running thread has created the thread or the process in `slot`.
-    pub(crate) fn on_clone(&mut self, slot: usize) {
-        let (parent, child) = (self.task().process, self.tasks[&slot].process);
-        if parent == child {
-            self.observers.agents.add_thread(self.current, slot);
-            self.observers.holds.note_thread(parent);
-        } else {
-            self.observers.holds.inherit_places(parent, child);
-            self.observers.probes.inherit(parent, child);
-        }
-    }
-
-    /// The running thread has named itself.
-    pub(crate) fn on_thread_named(&mut self) {
-        let (observers, threads) = self.observed();
-        if observers.agents.recognize_helper(threads) {
-            self.on_switch();
-        }
-    }
-
-    /// The thread is still in the table.
-    pub(crate) fn on_thread_exits(&mut self, slot: usize) {
-        let (observers, threads) = self.observed();
-        observers.holds.end_hold(threads, slot);
-        observers.agents.remove_thread(slot);
-        if let Some(log) = &mut observers.call_log {
-            log.abandon(slot, threads.now_ns());
-        }
-    }
-
-    /// A process has died or executed another program, but still has its threads.
-    pub(crate) fn on_program_ends(&mut self, process: i32) {
-        let (observers, threads) = self.observed();
-        for slot in threads.slots_of(process) {
-            observers.holds.end_hold(threads, slot);
-        }
-        observers.holds.forget_places(process);
-        observers.probes.forget(process);
-    }
-
-    /// It has lost its threads, apart from one that has executed a program.
-    pub(crate) fn on_program_ended(&mut self, process: i32) {
-        let (observers, threads) = self.observed();
-        observers.agents.forget_program(threads, process);
-        review_agents(self);
-    }
-
     /// The memory of the running thread's new program is ready.
     pub(crate) fn on_image_prepared(&mut self) {
-        if self.failure.is_none()
+        if self.kernel.failure.is_none()
             && let Err(error) = begin_probes(self)
         {
-            self.fail(error);
+            self.kernel.fail(error);
         }
     }
 
     /// The running thread is at the first instruction of a program, unless it has died on the way there.
     pub(crate) fn on_program_loaded(&mut self) {
-        if self.observers.agents.is_wanted()
-            && self.tasks.contains_key(&self.current)
+        if self.kernel.observers.agents.is_wanted()
+            && self.kernel.tasks.contains_key(&self.kernel.current)
             && let Err(error) = add_agent(self)
         {
-            self.fail(error);
+            self.kernel.fail(error);
         }
     }
 }
 
 /// Moves the places of a process on. None of its threads may be running.
 fn tend_places(stepper: &mut Stepper, process: i32) {
-    let Some(tracee) = stepper.processes.get(process).map(|it| it.tracee) else { return };
-    if must_keep_places(stepper.threads(), process) {
+    let Some(tracee) = stepper.kernel.processes.get(process).map(|it| it.tracee) else { return };
+    if must_keep_places(stepper.kernel.threads(), process) {
         return;
     }
-    if stepper.observers.holds.lacks_places(process) {
-        let executable = stepper.executable_of(tracee);
-        stepper.observers.holds.find_places(process, tracee, &stepper.host.view, &executable);
+    if stepper.kernel.observers.holds.lacks_places(process) {
+        let executable = stepper.kernel.executable_of(tracee);
+        stepper.kernel.observers.holds.find_places(
+            process,
+            tracee,
+            &stepper.kernel.interceptor.view,
+            &executable,
+        );
     }
-    let (observers, threads) = stepper.observed();
+    let (observers, threads) = stepper.kernel.observed();
     match observers.holds.arm_places(threads, process, tracee) {
-        Some(Errand::Tell(notice)) => stepper.notice(notice),
+        Some(Errand::Tell(notice)) => stepper.kernel.notice(notice),
         Some(Errand::Map(memory)) => {
             let is_mapped = map_exactly(stepper, tracee, memory);
-            stepper.observers.holds.install_places(process, tracee, is_mapped);
+            stepper.kernel.observers.holds.install_places(process, tracee, is_mapped);
         }
         None => {}
     }
-    let (observers, threads) = stepper.observed();
+    let (observers, threads) = stepper.kernel.observed();
     observers.holds.arm_focus(threads, process, tracee);
 }
 
 fn begin_probes(stepper: &mut Stepper) -> Result<(), TraceError> {
-    let Some(memory) = Probes::needs(stepper.process().language) else { return Ok(()) };
-    let (process, tracee) = (stepper.task().process, stepper.task().tracee);
-    let Range { start, end } = stepper.process().auxiliary_vector;
+    let Some(memory) = Probes::needs(stepper.kernel.process().language) else { return Ok(()) };
+    let (process, tracee) = (stepper.kernel.task().process, stepper.kernel.task().tracee);
+    let Range { start, end } = stepper.kernel.process().auxiliary_vector;
     let vector = tracee.read(start, (end - start) as usize).unwrap_or_default();
     let words: Vec<_> = vector.as_chunks().0.iter().map(|&it| u64::from_ne_bytes(it)).collect();
     let Some(&[_, entry]) = words.as_chunks().0.iter().find(|it| it[0] == libc::AT_ENTRY) else {
         return Ok(());
     };
     let has_memory = !memory.is_empty() && map_exactly(stepper, tracee, memory.clone());
-    if !stepper.tasks.contains_key(&stepper.current) {
+    if !stepper.kernel.tasks.contains_key(&stepper.kernel.current) {
         return Ok(());
     } else if !memory.is_empty() {
-        stepper.insist(call::leave_kernel(tracee, stepper.saved_registers(stepper.current)))?;
+        let registers = stepper.kernel.saved_registers(stepper.kernel.current);
+        stepper.kernel.insist(call::leave_kernel(tracee, registers))?;
     }
-    stepper.observers.probes.begin(process, tracee, entry, has_memory);
+    stepper.kernel.observers.probes.begin(process, tracee, entry, has_memory);
     Ok(())
 }
 
 /// For the process of the running thread.
-fn with_probes<T>(stepper: &mut Stepper, work: fn(&mut Probes, &Subject<'_>) -> T) -> T {
-    let mut probes = std::mem::take(&mut stepper.observers.probes);
-    let (process, tracee) = (stepper.task().process, stepper.task().tracee);
-    let (executable, folder) = (|| stepper.executable_of(tracee), || stepper.first_directory());
-    let subject =
-        Subject { process, tracee, view: &stepper.host.view, executable: &executable, folder: &folder };
-    let result = work(&mut probes, &subject);
-    stepper.observers.probes = probes;
-    result
+fn visit_probe(stepper: &mut Stepper) -> bool {
+    let mut probes = std::mem::take(&mut stepper.kernel.observers.probes);
+    let (process, tracee) = (stepper.kernel.task().process, stepper.kernel.task().tracee);
+    let (executable, folder) = (|| stepper.kernel.executable_of(tracee), || stepper.kernel.first_directory());
+    let view = &stepper.kernel.interceptor.view;
+    let is_probe = probes.visit(&Subject { process, tracee, view, executable: &executable, folder: &folder });
+    stepper.kernel.observers.probes = probes;
+    is_probe
+}
+
+fn review_agents(stepper: &mut Stepper) {
+    let (observers, threads, entropy) = stepper.kernel.observed_with_entropy();
+    observers.review_agents(threads, entropy);
 }
 
 /// Returns false if the addresses are in use.
@@ -353,45 +296,45 @@ fn map_exactly(stepper: &mut Stepper, tracee: Tracee, Range { start, end }: Rang
     let bytes = end - start;
     let access = (libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC) as u64;
     let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE) as u64;
-    let Ok(address) = stepper.inject(tracee, libc::SYS_mmap, &[start, bytes, access, flags]) else {
+    let Ok(address) = stepper.kernel.inject(tracee, libc::SYS_mmap, &[start, bytes, access, flags]) else {
         return false;
     };
     if address == start {
-        stepper.try_inject(tracee, libc::SYS_madvise, &[start, bytes, libc::MADV_NOHUGEPAGE as u64]);
+        stepper.kernel.try_inject(tracee, libc::SYS_madvise, &[start, bytes, libc::MADV_NOHUGEPAGE as u64]);
     } else {
-        stepper.try_inject(tracee, libc::SYS_munmap, &[address, bytes]);
+        stepper.kernel.try_inject(tracee, libc::SYS_munmap, &[address, bytes]);
     }
     address == start
 }
 
 fn pick_steadily(stepper: &mut Stepper) -> Option<usize> {
-    while !stepper.program.cancel.load(Ordering::Relaxed) {
-        let Stepper { observers, shared, tasks, current, watchdog, .. } = stepper;
+    while !stepper.kernel.program.cancel.load(Ordering::Relaxed) {
+        let Kernel { observers, shared, tasks, current, watchdog, .. } = &mut stepper.kernel;
         match observers.agents.choose(ThreadTable { shared, tasks, current: *current }, watchdog) {
             Choice::Run(slot) => return slot,
             Choice::Advance { duration_ns, then } => {
                 observers.agents.advance(shared, tasks, duration_ns);
                 // The agent's threads must see what the client has sent.
-                stepper.stack.deliver_wakes();
-                stepper.stack.note_news();
-                stepper.update_waits();
+                stepper.kernel.net.deliver_wakes();
+                stepper.kernel.net.note_news();
+                stepper.kernel.update_waits();
                 if then.is_some() {
                     return then;
                 }
             }
         }
     }
-    stepper.failure = Some(Error::Cancelled);
+    stepper.kernel.failure = Some(Error::Cancelled);
     None
 }
 
 fn answer_agent(stepper: &mut Stepper, call: &Call) -> Result<Action, Errno> {
-    stepper.shared.charge_file_call();
-    stepper.watchdog.idle();
-    let (observers, threads) = stepper.observed();
+    stepper.kernel.shared.charge_file_call();
+    stepper.kernel.watchdog.idle();
+    let (observers, threads) = stepper.kernel.observed();
     match observers.agents.answer(threads, call)? {
         Answer::Final(action) => return Ok(action),
-        Answer::Granted(Some(notice)) => stepper.notice(notice),
+        Answer::Granted(Some(notice)) => stepper.kernel.notice(notice),
         Answer::Granted(None) => {}
     }
     review_agents(stepper);
@@ -399,23 +342,18 @@ fn answer_agent(stepper: &mut Stepper, call: &Call) -> Result<Action, Errno> {
 }
 
 fn add_agent(stepper: &mut Stepper) -> Result<(), TraceError> {
-    let (tracee, language) = (stepper.task().tracee, stepper.process().language);
-    let mut registers = stepper.saved_registers(stepper.current);
-    let Some(offer) = stepper.observers.agents.offer(tracee, language, call::sp(&mut registers))? else {
+    let (tracee, language) = (stepper.kernel.task().tracee, stepper.kernel.process().language);
+    let mut registers = stepper.kernel.saved_registers(stepper.kernel.current);
+    let Some(offer) = stepper.kernel.observers.agents.offer(tracee, language, call::sp(&mut registers))?
+    else {
         return Ok(());
     };
-    stepper.save_registers(stepper.current, &registers);
-    stepper.insist(call::leave_kernel(tracee, registers))?;
-    let folder = if stepper.is_server { stepper.first_directory() } else { std::env::current_dir()? };
-    let process = stepper.task().process;
-    stepper.observers.agents.confirm(offer, process, folder);
+    stepper.kernel.save_registers(stepper.kernel.current, &registers);
+    stepper.kernel.insist(call::leave_kernel(tracee, registers))?;
+    let folder =
+        if stepper.kernel.is_server { stepper.kernel.first_directory() } else { std::env::current_dir()? };
+    let process = stepper.kernel.task().process;
+    stepper.kernel.observers.agents.confirm(offer, process, folder);
     review_agents(stepper);
     Ok(())
-}
-
-/// Holds would disturb the steady schedule.
-fn review_agents(stepper: &mut Stepper) {
-    let Stepper { observers, shared, tasks, current, entropy, .. } = stepper;
-    observers.agents.review(ThreadTable { shared, tasks, current: *current }, entropy);
-    observers.holds.set_suspended(observers.agents.is_steady());
 }

@@ -11,8 +11,8 @@
 //! also deterministic. The breakpoint sees too little to prove that the thread is idle, so the thread is
 //! probed again if nothing wakes it for a while.
 //!
-//! The watchdog also samples threads that make few calls, and hands their [`loops`](crate::linux::kernel::loops) over if
-//! these have a `pause`.
+//! The watchdog also samples threads that make few calls, and hands their
+//! [`loops`](crate::linux::kernel::loops) over if these have a `pause`.
 //!
 //! A thread whose state keeps changing is preempted only when it has used the program's `stall_limit` of CPU
 //! time, at an instruction that the real clock decides. The run may then not repeat, which its hash shows.
@@ -27,11 +27,12 @@ use std::time::Duration;
 use libc::user_regs_struct;
 
 use super::counters::{self, Counter, Instruction};
-use super::switching::{TAMPERED, is_in_guest};
+use super::switching::is_in_guest;
 use crate::host::call;
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
 use crate::linux::kernel::arch;
+use crate::linux::kernel::injection::TAMPERED;
 use crate::linux::kernel::threads::{Parked, Spin, State, Turn};
 use crate::linux::kernel::watchdog::Busy;
 use crate::{FixedHasher, IncidentKind, Notice};
@@ -153,8 +154,8 @@ impl Pursuit {
 impl Stepper {
     /// `is_due` says that the thread continues because it has been parked for long enough.
     pub(crate) fn begin_pursuit(&mut self, is_parked: bool, is_due: bool) -> Pursuit {
-        let tracee = self.task().tracee;
-        let task = self.task_mut();
+        let tracee = self.kernel.task().tracee;
+        let task = self.kernel.task_mut();
         task.spin.take_if(|spin| {
             spin.stops += 1;
             spin.stops > STOPS_MAX || !spin.has_same_code(tracee)
@@ -170,7 +171,7 @@ impl Stepper {
     /// Notes that a thread has made a call. If it did so within its slice, it is probably done computing.
     pub(crate) fn end_pursuit(&mut self, pursuit: &Pursuit) {
         if pursuit.is_free {
-            self.task_mut().spin.take_if(|spin| {
+            self.kernel.task_mut().spin.take_if(|spin| {
                 spin.misses += MISSES_MAX / 2;
                 spin.misses >= MISSES_MAX
             });
@@ -179,7 +180,7 @@ impl Stepper {
 
     /// The CPU time after which the real clock preempts a thread.
     pub(crate) fn slice_of(&self, spin: Option<Spin>) -> Duration {
-        if spin.is_some_and(|spin| spin.slices > 0) { SLICE } else { self.program.stall_limit }
+        if spin.is_some_and(|spin| spin.slices > 0) { SLICE } else { self.kernel.program.stall_limit }
     }
 
     /// Handles a stop for SIGTRAP, if the pursuit has caused it.
@@ -187,7 +188,7 @@ impl Stepper {
         let mut registers = tracee.registers()?;
         let is_probed = pursuit.is_stepping_over
             || pursuit.probe.as_ref().is_some_and(|it| !matches!(it, Probe::FindingPause { .. }));
-        if self.skips_countdown(tracee, &mut registers, is_probed) {
+        if self.kernel.skips_countdown(tracee, &mut registers, is_probed) {
             pursuit.probe = None;
             return Some(Turn::Continues);
         } else if std::mem::take(&mut pursuit.is_stepping_over) {
@@ -207,7 +208,7 @@ impl Stepper {
         *call::pc(&mut registers) = *point;
         tracee.set_registers(&registers);
         let instruction = Instruction::next(tracee, &registers);
-        let state = hash(tracee, &registers, &instruction, self.shared.clock.budget.get());
+        let state = hash(tracee, &registers, &instruction, self.kernel.shared.clock.budget.get());
         if pursuit.is_sampling {
             if states.contains(&state) {
                 pursuit.record(WINDOW);
@@ -219,7 +220,7 @@ impl Stepper {
             }
             return Some(Turn::Continues);
         }
-        let spin = self.task_mut().spin.as_mut()?;
+        let spin = self.kernel.task_mut().spin.as_mut()?;
         if states.contains(&state) || spin.slices > 0 && states.len() == HITS_MAX {
             spin.misses = if spin.slices == 0 { 0 } else { spin.misses };
             self.park(&registers, Some(UNPROVEN_NS));
@@ -230,29 +231,30 @@ impl Stepper {
         if !pursuit.is_stepping_over {
             pursuit.trap = None;
             spin.misses += 1;
-            self.task_mut().spin.take_if(|spin| spin.misses >= MISSES_MAX);
+            self.kernel.task_mut().spin.take_if(|spin| spin.misses >= MISSES_MAX);
         }
         Some(Turn::Continues)
     }
 
     /// Handles a stop that the watchdog has caused.
     pub(crate) fn interrupted(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Turn {
-        let (Some(busy), Some(mut registers)) = (self.watchdog.interruption(), tracee.registers()) else {
+        let (Some(busy), Some(mut registers)) = (self.kernel.watchdog.interruption(), tracee.registers())
+        else {
             return Turn::Continues;
         };
-        if is_in_guest(registers) && matches!(busy, Busy::Overdue) && self.task().spin.is_none() {
-            self.fail(TAMPERED);
+        if is_in_guest(registers) && matches!(busy, Busy::Overdue) && self.kernel.task().spin.is_none() {
+            self.kernel.fail(TAMPERED);
         }
         // A second probe of the same loop would draw a second random number.
         if is_in_guest(registers) || pursuit.probe.is_some() || pursuit.is_stepping_over {
             return Turn::Continues;
         } else if let Busy::Briefly = busy {
-            if self.is_near_pause(tracee, *call::pc(&mut registers)) {
+            if self.kernel.is_near_pause(tracee, *call::pc(&mut registers)) {
                 pursuit.probe = Some(Probe::FindingPause { trace: Vec::new() });
             }
             return Turn::Continues;
         } else if let Busy::For(busy) = busy {
-            self.note_incident(IncidentKind::Computation);
+            self.kernel.note_incident(IncidentKind::Computation);
             if busy < THOROUGH_AFTER && (pursuit.trap.is_none() || pursuit.is_sampling) {
                 pursuit.trap = Some((*call::pc(&mut registers), Vec::new()));
                 pursuit.is_sampling = true;
@@ -261,8 +263,8 @@ impl Stepper {
             }
             return Turn::Continues;
         }
-        let limit = self.program.stall_limit;
-        let task = self.task_mut();
+        let limit = self.kernel.program.stall_limit;
+        let task = self.kernel.task_mut();
         let slices = task.spin.map_or(0, |spin| spin.slices) + 1;
         task.spin = Some(Spin::new(tracee, *call::pc(&mut registers), 0, slices));
         if slices == 1 {
@@ -271,10 +273,8 @@ impl Stepper {
             } else {
                 format!("used {} s of CPU time without a system call", limit.as_secs_f64())
             };
-            self.notice(Notice::Leak(format!(
-                "was preempted by the real clock when {} {what}",
-                self.describe_thread(self.task())
-            )));
+            let thread = self.describe_thread(self.kernel.task());
+            self.kernel.notice(Notice::Leak(format!("was preempted by the real clock when {thread} {what}")));
         }
         // A long computation first takes as much virtual time as real time. An endless one must get cheaper.
         let excess = slices.saturating_sub((limit.as_millis() / SLICE.as_millis()) as u32);
@@ -293,7 +293,10 @@ impl Stepper {
         pursuit.probe = match probe {
             Probe::Recording { mut states, mut instructions, window } => {
                 let instruction = Instruction::next(tracee, registers);
-                states.push((address, hash(tracee, registers, &instruction, self.shared.clock.budget.get())));
+                states.push((
+                    address,
+                    hash(tracee, registers, &instruction, self.kernel.shared.clock.budget.get()),
+                ));
                 instructions.push(instruction);
                 let count = states.len();
                 let count_max = 2 * (window.max(WINDOW) - 1);
@@ -301,7 +304,7 @@ impl Stepper {
                     && let Some((period, start)) = find_loop(&states)
                     && let Some(counters) = counters::of_idle_loop(&instructions, period)
                 {
-                    let chosen = start + self.shared.schedule.below(period as u64) as usize;
+                    let chosen = start + self.kernel.shared.schedule.below(period as u64) as usize;
                     Some(Probe::Seeking {
                         left: (chosen + period - count % period) % period,
                         period,
@@ -318,13 +321,13 @@ impl Stepper {
             }
             Probe::FindingPause { mut trace } => {
                 trace.push(address);
-                let goes_on = !self.speed_up_loop(tracee, &trace) && trace.len() < 2 * PAUSE_LOOP_MAX;
+                let goes_on = !self.kernel.speed_up_loop(tracee, &trace) && trace.len() < 2 * PAUSE_LOOP_MAX;
                 goes_on.then_some(Probe::FindingPause { trace })
             }
             Probe::Seeking { left: 0, period, counters } => {
                 counters::skip_rounds(tracee, &counters, pursuit.was_interrupted);
                 let spin = Spin::new(tracee, address, period, 0);
-                self.task_mut().spin = Some(spin);
+                self.kernel.task_mut().spin = Some(spin);
                 self.park(registers, None);
                 return Turn::Ends;
             }
@@ -336,16 +339,16 @@ impl Stepper {
     }
 
     fn park(&mut self, registers: &user_regs_struct, limit_ns: Option<u64>) {
-        let calls = self.shared.mapping().calls();
-        let (calls_before, parks) = self.progress.parks_without_call;
+        let calls = self.kernel.shared.mapping().calls();
+        let (calls_before, parks) = self.scheduler.parks_without_call;
         let parks = if calls == calls_before { parks } else { 0 };
-        self.progress.parks_without_call = (calls, parks + 1);
+        self.scheduler.parks_without_call = (calls, parks + 1);
         // Threads that spin for each other must let time pass.
         let pause_ns = PAUSE_NS_MIN << parks.min(PAUSE_DOUBLINGS_MAX);
-        let now_ns = self.shared.clock.now();
-        let turns = self.shared.turns.get();
-        self.save_registers(self.current, registers);
-        let task = self.task_mut();
+        let now_ns = self.kernel.shared.clock.now();
+        let turns = self.kernel.shared.turns.get();
+        self.kernel.save_registers(self.kernel.current, registers);
+        let task = self.kernel.task_mut();
         log::debug!("stepper: spinning thread parked id={} pause_ns={pause_ns}", task.id);
         if let Some(spin) = &mut task.spin {
             spin.parks += 1;

@@ -1,21 +1,26 @@
 //! Gives a thread its turn, and follows its process from stop to stop.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use libc::c_int;
+use libc::{ENOSYS, c_int};
 use log::{debug, trace};
 
 use super::spinning::Pursuit;
-use super::switching::{TAMPERED, TRAP, is_in_guest};
+use super::switching::is_in_guest;
 use crate::Error;
 use crate::host::call::{self, Call};
 use crate::host::injection::BOUNDARY;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
+use crate::linux::kernel::addresses::IS_RANDOM;
+use crate::linux::kernel::injection::{TAMPERED, TRAP};
+use crate::linux::kernel::observer::Observer as _;
+use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::threads::{Action, State, Turn, Wake};
 use crate::linux::kernel::trace_error::TraceError;
 use crate::linux::kernel::{arch, missing, table};
+use crate::linux::syscalls::{self, filter};
 use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase, STATE, Shared, quick};
 
@@ -38,55 +43,59 @@ impl Stepper {
             // A death or a failure has been recorded where it was noticed.
             debug!("stepper: turn cut short slot={slot}: {error}");
         }
-        if let Some(task) = self.tasks.get_mut(&self.current) {
+        if let Some(task) = self.kernel.tasks.get_mut(&self.kernel.current) {
             task.real_time += began.elapsed();
         }
     }
 
     fn take_turn(&mut self, slot: usize, is_signalled: bool) -> Result<(), TraceError> {
-        let is_free = self.tasks.get(&slot).is_some_and(|task| matches!(task.state, State::Free));
-        if is_free && (self.shared.slot(slot).phase.get() == Phase::READY || self.observers.delays(slot)) {
+        let is_free = self.kernel.tasks.get(&slot).is_some_and(|task| matches!(task.state, State::Free));
+        if is_free
+            && (self.kernel.shared.slot(slot).phase.get() == Phase::READY
+                || self.kernel.observers.delays(slot))
+        {
             self.on_release(slot, is_signalled);
         }
-        let (due_ns, result) = (self.shared.slot(slot).due_ns.get(), self.shared.slot(slot).result.get());
-        let Some(task) = self.tasks.get_mut(&slot) else { return Err(self.tampered()) };
+        let (due_ns, result) =
+            (self.kernel.shared.slot(slot).due_ns.get(), self.kernel.shared.slot(slot).result.get());
+        let Some(task) = self.kernel.tasks.get_mut(&slot) else { return Err(self.tampered()) };
         let tracee = task.tracee;
         let state = std::mem::take(&mut task.state);
-        let phase = self.shared.begin_turn(slot);
-        let now_ns = self.shared.clock.now();
+        let phase = self.kernel.shared.begin_turn(slot);
+        let now_ns = self.kernel.shared.clock.now();
         trace!("stepper: turn begins thread={} now_ns={now_ns} signalled={is_signalled}", task.id);
-        self.current = slot;
-        self.ids.set_caller(task.id);
+        self.kernel.current = slot;
+        self.kernel.ids.set_caller(task.id);
         self.on_switch();
-        self.signals.set_temporary_mask(None);
-        let is_loaded = self.process().at_call_of == Some(slot);
+        self.kernel.signals.set_temporary_mask(None);
+        let is_loaded = self.kernel.process().at_call_of == Some(slot);
         self.switch_to(tracee)?;
-        let call = Call { tracee, process: tracee, registers: self.saved_registers(slot) };
+        let call = Call { tracee, process: tracee, registers: self.kernel.saved_registers(slot) };
         let was_parked = matches!(state, State::Parked(_));
         let is_due = matches!(&state, State::Parked(it) if !is_signalled && it.deadline_ns.is_some_and(|at| at <= now_ns));
         if let State::Syncing(barrier) = state {
-            self.storage.files.table().end_sync(barrier);
+            self.kernel.storage.files.table().end_sync(barrier);
         }
         let turn = match (state, phase) {
             (State::Waiting(wait), _) => {
                 let otherwise = if is_signalled { Wake::Signal } else { Wake::Timeout };
                 let call = wait.call;
-                let wake = if self.is_over(slot, &wait) { Wake::Ready } else { otherwise };
+                let wake = if self.kernel.is_over(slot, &wait) { Wake::Ready } else { otherwise };
                 if !is_loaded {
-                    self.load(&call)?;
+                    self.kernel.load(&call)?;
                 }
-                let action = self.end_wait(*wait, wake);
+                let action = syscalls::end_wait(&mut self.kernel, *wait, wake);
                 self.apply(&call, action)
             }
             (_, Phase::READY) => self.continue_at(tracee, call.registers),
             (_, Phase::ENTERING) if is_signalled => self.continue_at(tracee, call.rewound()),
             (_, Phase::ENTERING) => {
-                self.load(&call)?;
+                self.kernel.load(&call)?;
                 self.handle(&call)
             }
             (_, Phase::SLEEPING | Phase::ON_FUTEX) if due_ns > now_ns => {
                 let Errno(errno) =
-                    Self::interrupt_quick_wait(&call, (due_ns != NEVER).then(|| due_ns - now_ns));
+                    syscalls::interrupt_quick_wait(&call, (due_ns != NEVER).then(|| due_ns - now_ns));
                 self.return_from(&call, -i64::from(errno))
             }
             _ => self.return_from(&call, result),
@@ -105,14 +114,14 @@ impl Stepper {
         mut pursuit: Pursuit,
         mut is_same_stretch: bool,
     ) -> Result<(), TraceError> {
-        while self.failure.is_none() {
+        while self.kernel.failure.is_none() {
             if !is_same_stretch {
-                self.watchdog.watch(tracee, self.slice_of(self.task().spin));
+                self.kernel.watchdog.watch(tracee, self.slice_of(self.kernel.task().spin));
                 self.publish();
-                self.progress.resumed_at_ns = self.shared.clock.now();
+                self.scheduler.resumed_at_ns = self.kernel.shared.clock.now();
             }
             if pursuit.is_probing() {
-                self.shared.context_address.set(0);
+                self.kernel.shared.context_address.set(0);
             }
             let how = self.prepare_resumption(tracee, &mut pursuit);
             let Some(status) = self.on_resumption(tracee, how, &mut pursuit)? else { return Ok(()) };
@@ -121,8 +130,8 @@ impl Stepper {
             }
             self.catch_up(tracee)?;
             self.sample_usage();
-            if self.program.cancel.load(Ordering::Relaxed) {
-                self.failure = Some(Error::Cancelled);
+            if self.kernel.program.cancel.load(Ordering::Relaxed) {
+                self.kernel.failure = Some(Error::Cancelled);
                 break;
             }
             if self.place_at_stop(tracee, status)? || self.on_stop(tracee, status) {
@@ -140,7 +149,9 @@ impl Stepper {
                 (_, libc::PTRACE_EVENT_SECCOMP) => {
                     let call =
                         tracee.registers().map(|registers| Call { tracee, process: tracee, registers });
-                    if let Some(call) = call.filter(|it| missing::is_watched(&self.program, it.number())) {
+                    if let Some(call) =
+                        call.filter(|it| missing::is_watched(&self.kernel.program, it.number()))
+                    {
                         self.fail_probe(&call);
                         is_same_stretch = true;
                         continue;
@@ -150,12 +161,14 @@ impl Stepper {
                     call.map_or(Ok(Turn::Continues), |call| self.enter_call(call))?
                 }
                 (_, libc::PTRACE_EVENT_EXEC) => {
-                    self.executed(tracee);
+                    self.kernel.executed(tracee);
+                    self.prepare_image(tracee);
+                    self.on_program_loaded();
                     Turn::Continues
                 }
                 (_, 0) if status >> 8 == BOUNDARY => {
-                    self.host.leave(tracee);
-                    self.progress.is_kernel_due = false;
+                    self.kernel.interceptor.leave(tracee);
+                    self.kernel.progress.is_kernel_due = false;
                     Turn::Continues
                 }
                 (_, 0) => self.handle_signal(tracee, &mut is_same_stretch)?,
@@ -172,12 +185,12 @@ impl Stepper {
     }
 
     fn prepare_resumption(&self, tracee: Tracee, pursuit: &mut Pursuit) -> Resumption {
-        let is_in_call = self.host.is_in_call(tracee);
+        let is_in_call = self.kernel.interceptor.is_in_call(tracee);
         if !is_in_call && pursuit.single_steps(tracee) {
             return Resumption::Step;
         }
         pursuit.set_breakpoint(tracee);
-        if is_in_call || self.observers.need_boundary(self.current) {
+        if is_in_call || self.kernel.observers.need_boundary(self.kernel.current) {
             Resumption::ToBoundary
         } else {
             Resumption::Free
@@ -186,7 +199,7 @@ impl Stepper {
 
     /// Resumes the running thread, and returns the status of its next stop.
     pub(crate) fn run_to_stop(&mut self, tracee: Tracee, how: Resumption) -> Result<c_int, TraceError> {
-        let process = self.process_mut();
+        let process = self.kernel.process_mut();
         assert_eq!(process.tracee, tracee, "only the running thread's process runs freely");
         assert!(process.at_call_of.is_none(), "the kernel never runs the call of a waiting thread");
         process.is_at_entry = false;
@@ -195,7 +208,7 @@ impl Stepper {
             Resumption::ToBoundary => tracee.resume_to_call_boundary(),
             Resumption::Free => tracee.resume(0),
         }
-        self.next_stop(tracee)
+        self.kernel.next_stop(tracee)
     }
 
     /// Handles a stop for SIGTRAP, unless it is the program's own.
@@ -207,49 +220,49 @@ impl Stepper {
 
     /// Finds out which thread the guest has switched to, and checks that it could have done so.
     fn catch_up(&mut self, tracee: Tracee) -> Result<(), TraceError> {
-        let slot = self.shared.current.get();
-        let Some(task) = self.tasks.get(&slot) else { return Err(self.tampered()) };
+        let slot = self.kernel.shared.current.get();
+        let Some(task) = self.kernel.tasks.get(&slot) else { return Err(self.tampered()) };
         if task.tracee != tracee
             || !matches!(task.state, State::Free)
-            || self.shared.clock.now() < self.progress.resumed_at_ns
+            || self.kernel.shared.clock.now() < self.scheduler.resumed_at_ns
         {
             return Err(self.tampered());
         }
-        self.current = slot;
-        self.ids.set_caller(task.id);
+        self.kernel.current = slot;
+        self.kernel.ids.set_caller(task.id);
         self.on_switch();
-        self.process_mut().loaded = Some(slot);
+        self.kernel.process_mut().loaded = Some(slot);
         Ok(())
     }
 
     fn tampered(&mut self) -> TraceError {
-        self.fail(TAMPERED);
+        self.kernel.fail(TAMPERED);
         TraceError::Failed
     }
 
     fn enter_call(&mut self, mut call: Call) -> Result<Turn, TraceError> {
-        self.process_mut().is_at_entry = true;
+        self.kernel.process_mut().is_at_entry = true;
         if *call::pc(&mut call.registers) == TRAP + arch::TRAP_CALL_END {
             // The guest has saved all threads.
-            self.process_mut().saved_last = self.process_mut().loaded.take();
+            self.kernel.process_mut().saved_last = self.kernel.process_mut().loaded.take();
             return Ok(Turn::Ends);
         }
         trace!("stepper: stop call={}", table::name(call.number()));
-        self.finish_traps(&call)?;
+        self.kernel.finish_traps(&call)?;
         self.on_call_entered(&call);
-        if self.program.patches_calls
-            && !self.observers.need_original_code()
+        if self.kernel.program.patches_calls
+            && !self.kernel.observers.need_original_code()
             && quick::is_worth_patching(call.number(), call.arguments())
         {
-            self.count_site(&call)?;
+            self.kernel.count_site(&call)?;
         }
-        if self.shared.is_admitted.get() {
+        if self.kernel.shared.is_admitted.get() {
             return self.handle(&call);
         }
         let is_admitted = self.on_admission(&call).unwrap_or_else(|| {
-            let is_unobservable =
-                self.observers.own_call(self.threads(), &call) || self.is_unobservable(&call);
-            self.shared.admit(call.number(), is_unobservable && !self.streams.is_full())
+            let is_unobservable = self.kernel.observers.own_call(self.kernel.threads(), &call)
+                || syscalls::is_unobservable(&mut self.kernel, &call);
+            self.kernel.shared.admit(call.number(), is_unobservable && !self.kernel.streams.is_full())
         });
         if is_admitted {
             return self.handle(&call);
@@ -258,8 +271,9 @@ impl Stepper {
     }
 
     fn handle(&mut self, call: &Call) -> Result<Turn, TraceError> {
-        let action = self.on_call_admitted(call).unwrap_or_else(|| self.dispatch(call));
-        self.shared.clock.refill_budget();
+        let action =
+            self.on_call_admitted(call).unwrap_or_else(|| syscalls::dispatch(&mut self.kernel, call));
+        self.kernel.shared.clock.refill_budget();
         self.apply(call, action)
     }
 
@@ -268,10 +282,10 @@ impl Stepper {
         if self.has_exited() {
             return Ok(Turn::Ends);
         }
-        self.progress.is_kernel_due =
-            matches!(action, Ok(Action::Pass | Action::Resume)) && self.process().is_at_entry;
+        self.kernel.progress.is_kernel_due =
+            matches!(action, Ok(Action::Pass | Action::Resume)) && self.kernel.process().is_at_entry;
         match action {
-            Ok(Action::Pass) => self.pass(call),
+            Ok(Action::Pass) => syscalls::pass(&mut self.kernel, call),
             Ok(Action::Resume) => {}
             Ok(Action::Return(value)) if self.on_call_answered(call, value) => return Ok(Turn::Ends),
             Err(Errno(errno)) if self.on_call_answered(call, -i64::from(errno)) => return Ok(Turn::Ends),
@@ -280,48 +294,54 @@ impl Stepper {
             Ok(Action::Jump(registers)) => return self.continue_at(call.tracee, *registers),
             Ok(Action::Yield) => {
                 self.on_yield();
-                self.save_registers(self.current, &call.registers);
+                self.kernel.save_registers(self.kernel.current, &call.registers);
                 return Ok(Turn::Ends);
             }
             Ok(Action::Wait(mut wait)) => {
-                wait.closes = self.descriptors.closes();
+                wait.closes = self.kernel.descriptors.closes();
                 if let Some(wake) = self.wake_now(&mut wait) {
                     if wake == Wake::Timeout {
-                        self.shared.charge_poll();
+                        self.kernel.shared.charge_poll();
                     }
-                    let action = self.end_wait(*wait, wake);
+                    let action = syscalls::end_wait(&mut self.kernel, *wait, wake);
                     return self.apply(call, action);
                 }
                 if !wait.is_retry {
-                    self.shared.add_backlog(Price::Switch);
+                    self.kernel.shared.add_backlog(Price::Switch);
                 }
-                self.shared.note_progress();
-                assert_eq!(wait.call.tracee, self.task().tracee, "a thread waits in its own call");
-                self.task_mut().state = State::Waiting(wait);
-                self.process_mut().at_call_of = self.process().is_at_entry.then_some(self.current);
+                self.kernel.shared.note_progress();
+                assert_eq!(wait.call.tracee, self.kernel.task().tracee, "a thread waits in its own call");
+                self.kernel.task_mut().state = State::Waiting(wait);
+                self.kernel.process_mut().at_call_of =
+                    self.kernel.process().is_at_entry.then_some(self.kernel.current);
                 return self.apply(call, Ok(Action::Yield));
             }
         }
         self.on_call_passed(call.tracee);
         let never_returns = [libc::SYS_execve, libc::SYS_execveat, libc::SYS_exit, libc::SYS_exit_group]
             .contains(&call.number());
-        if never_returns || !self.is_signalled(self.current, None) {
+        if never_returns || !self.is_signalled(self.kernel.current, None) {
             return Ok(if self.has_exited() { Turn::Ends } else { Turn::Continues });
         }
         // The handler runs as soon as the call returns.
-        let result = if self.process().is_at_entry { self.complete(call) } else { call::result(call.tracee) };
-        self.host.finish(call.tracee);
-        self.progress.is_kernel_due = false;
+        let result = if self.kernel.process().is_at_entry {
+            self.kernel.complete(call)
+        } else {
+            call::result(call.tracee)
+        };
+        self.kernel.interceptor.finish(call.tracee);
+        self.kernel.progress.is_kernel_due = false;
         self.return_from(call, result.ok_or(TraceError::Died)?)
     }
 
     /// Handles a stop for a signal of the kernel.
     fn handle_signal(&mut self, tracee: Tracee, is_same_stretch: &mut bool) -> Result<Turn, TraceError> {
-        let (fault, Some(mut registers)) = (self.take_kernel_signal(tracee), tracee.registers()) else {
+        let (fault, Some(mut registers)) = (self.kernel.take_kernel_signal(tracee), tracee.registers())
+        else {
             return Ok(if self.has_exited() { Turn::Ends } else { Turn::Continues });
         };
         let Some(fault) = fault else {
-            *is_same_stretch = is_in_guest(registers) || !self.is_signalled(self.current, None);
+            *is_same_stretch = is_in_guest(registers) || !self.is_signalled(self.kernel.current, None);
             if *is_same_stretch {
                 return Ok(Turn::Continues);
             }
@@ -329,15 +349,16 @@ impl Stepper {
         };
         if (STATE..STATE + size_of::<Shared>() as u64).contains(call::sp(&mut registers)) {
             // The guest has followed a bad pointer in the thread's call.
-            self.shared.clock.refill_budget();
-            self.process_mut().loaded = None;
-            let call = Call { tracee, process: tracee, registers: self.saved_registers(self.current) };
+            self.kernel.shared.clock.refill_budget();
+            self.kernel.process_mut().loaded = None;
+            let call =
+                Call { tracee, process: tracee, registers: self.kernel.saved_registers(self.kernel.current) };
             self.switch_to(tracee)?;
             return self.return_from(&call, -i64::from(libc::EFAULT));
         }
-        if self.ends_go_round(tracee, &registers) {
+        if self.kernel.ends_go_round(tracee, &registers) {
             return Ok(Turn::Ends);
-        } else if self.emulate_instruction(tracee, &mut registers) {
+        } else if self.kernel.emulate_instruction(tracee, &mut registers) {
             self.continue_at(tracee, registers)?;
         } else if self.on_fault(fault.signal()) {
             *is_same_stretch = true;
@@ -346,10 +367,10 @@ impl Stepper {
             self.raise_fault(tracee, registers, fault)?;
         }
         // A loop of faults makes no call at which the turn could end.
-        if (self.is_step_over() || self.shared.is_in_the_way())
+        if (self.kernel.is_step_over() || self.kernel.shared.is_in_the_way())
             && let Some(registers) = tracee.registers()
         {
-            self.save_registers(self.current, &registers);
+            self.kernel.save_registers(self.kernel.current, &registers);
             return Ok(Turn::Ends);
         }
         Ok(Turn::Continues)
@@ -357,59 +378,44 @@ impl Stepper {
 
     /// Whether the running thread is gone.
     fn has_exited(&self) -> bool {
-        !self.tasks.contains_key(&self.current)
+        !self.kernel.tasks.contains_key(&self.kernel.current)
     }
 
-    /// Lets the kernel run a call from its seccomp stop. Returns its result, or `None` if the process died.
-    pub(crate) fn complete(&mut self, call: &Call) -> Option<i64> {
-        if self.host.has_late_entry {
-            self.finish_call(call.tracee).ok()?;
+    /// Looks at a stop of the running thread. Returns whether only the layout has needed it.
+    pub(crate) fn place_at_stop(&mut self, tracee: Tracee, status: c_int) -> Result<bool, TraceError> {
+        if !*IS_RANDOM
+            || status >> 16 != libc::PTRACE_EVENT_SECCOMP
+            || tracee.event_message() != Some(filter::ONLY_PLACED.into())
+        {
+            return Ok(false);
         }
-        self.finish_call(call.tracee).ok()?;
-        call::result(call.tracee)
-    }
-
-    /// Runs another call in place of `call`, and gives `call` its result. Returns that, unless the process
-    /// died.
-    pub(crate) fn run_instead(&mut self, call: &Call, number: i64, arguments: [u64; 6]) -> Option<i64> {
-        call.replace(number, arguments);
-        let result = self.complete(call)?;
-        call.finish(result);
-        Some(result)
-    }
-
-    /// Resumes a process until the next entry or exit of a call.
-    pub(crate) fn finish_call(&mut self, tracee: Tracee) -> Result<(), TraceError> {
-        self.process_of(tracee)?.is_at_entry = false;
-        loop {
-            self.watchdog.watch(tracee, Duration::MAX);
-            tracee.resume_to_call_boundary();
-            if self.next_stop(tracee)? >> 8 == BOUNDARY {
-                return Ok(());
+        // If the process was killed, the next wait reports that.
+        let Some(registers) = tracee.registers() else { return Ok(true) };
+        let call = Call { tracee, process: tracee, registers };
+        let arguments = self.kernel.placed(call.number(), call.arguments());
+        if arguments != call.arguments() || self.kernel.observers.need_results() {
+            self.on_call_entered(&call);
+            call.replace(call.number(), arguments);
+            for _ in 0..=u8::from(self.kernel.interceptor.has_late_entry) {
+                tracee.resume_to_call_boundary();
+                self.kernel.next_stop(tracee)?;
+            }
+            if let Some(result) = call::result(tracee) {
+                call.finish(result);
+                self.on_call_returns(tracee, result);
             }
         }
+        Ok(true)
     }
 
-    /// Waits until a process stops, and returns its status.
-    pub(crate) fn next_stop(&mut self, tracee: Tracee) -> Result<c_int, TraceError> {
-        while self.failure.is_none() {
-            let (other, status) = match self.host.next_event_of(Some(tracee)) {
-                Ok(event) => event,
-                Err(error) => {
-                    self.fail(error);
-                    break;
-                }
-            };
-            if other == tracee {
-                self.settle_transfers(tracee);
-            }
-            if !libc::WIFSTOPPED(status) {
-                self.died(other, status);
-            }
-            if other == tracee {
-                return if libc::WIFSTOPPED(status) { Ok(status) } else { Err(TraceError::Died) };
-            }
-        }
-        Err(TraceError::Failed)
+    /// Fails a call for which [`missing::is_watched`] holds, as the filter would have.
+    pub(crate) fn fail_probe(&mut self, call: &Call) {
+        self.on_call_entered(call);
+        call.skip(-i64::from(ENOSYS));
+        self.on_call_returns(call.tracee, -i64::from(ENOSYS));
+        self.kernel.note_missing_call(call.number());
+        let has_alternative = self.kernel.slots_of(self.kernel.task().process).count() > 1
+            || self.kernel.descriptors.of(call.process).any(|(_, file)| matches!(file, File::Epoll(_)));
+        self.kernel.process_mut().needs_io_uring = !has_alternative;
     }
 }

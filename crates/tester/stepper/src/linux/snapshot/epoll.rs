@@ -103,7 +103,7 @@ impl Stepper {
         process.write(STATE, &member.event.encode())?;
         let arguments =
             [member.set.ok_or(LOST_MEMBER)? as u64, operation as u64, member.descriptor.1 as u64, STATE];
-        self.inject(process, libc::SYS_epoll_ctl, &arguments).map(drop)
+        self.kernel.inject(process, libc::SYS_epoll_ctl, &arguments).map(drop)
     }
 }
 

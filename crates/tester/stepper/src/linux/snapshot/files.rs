@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use libc::c_int;
 use ovid_sorted::{SortedMap, SortedSet};
@@ -16,7 +16,7 @@ use super::{Table, pipes, refusal, spend_memory};
 use crate::files::sparse;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::kernel::area::Area;
-use crate::linux::kernel::network_stack::Stack;
+use crate::linux::kernel::network_stack::NetworkStack;
 use crate::linux::kernel::open_files::{Channel, Copies, Epoll, File, Other, SignalFile, Socket};
 use crate::linux::kernel::setup::is_generated;
 use crate::linux::kernel::terminals::Terminals;
@@ -41,7 +41,7 @@ pub(super) struct Copier<'a> {
     filled: SortedSet<[u64; 3]>,
     /// The files of the original's shared memory, if it is a snapshot.
     pub(super) sources: Rc<SortedMap<u64, Real>>,
-    pub(super) stack: Rc<Stack>,
+    pub(super) stack: Rc<NetworkStack>,
     pub(super) shared: Area,
     /// By the address of the original.
     emulated: SortedMap<usize, File>,
@@ -52,7 +52,7 @@ impl<'a> Copier<'a> {
     pub(super) fn new(
         purpose: Purpose<'a>,
         [old_files, new_files]: [Files; 2],
-        stack: Rc<Stack>,
+        stack: Rc<NetworkStack>,
         shared: Area,
     ) -> Self {
         Self {
@@ -368,6 +368,10 @@ impl Copies for Copier<'_> {
 
     fn open_file(&mut self, original: &File) -> io::Result<File> {
         self.file(original)
+    }
+
+    fn timer_file(&self, original: &Weak<Descriptor>) -> Weak<Descriptor> {
+        self.timer(original.as_ptr()).map(Rc::downgrade).unwrap_or_default()
     }
 }
 

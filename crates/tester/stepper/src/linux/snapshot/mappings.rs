@@ -26,7 +26,7 @@ impl Stepper {
         let mut mappings = Vec::new();
         for mapping in original.mappings() {
             let file = if mapping.is_shared && (BASE..BASE + area::BYTES).contains(&mapping.range.start) {
-                Some(self.shared.file.try_clone()?)
+                Some(self.kernel.shared.file.try_clone()?)
             } else if !mapping.is_shared && mapping.path == executable {
                 // Nobody can write to a program that runs.
                 None
@@ -39,15 +39,15 @@ impl Stepper {
             mappings.iter().map(|it| &it.1).chain([&folder]).map(AsRawFd::as_raw_fd).collect();
         let mut replace = || {
             for arguments in maps::advice_against_forks(original.0) {
-                self.inject(tracee, libc::SYS_madvise, &arguments)?;
+                self.kernel.inject(tracee, libc::SYS_madvise, &arguments)?;
             }
             self.close_all(tracee)?;
-            let numbers = self.give_files(tracee, &files, STATE)?;
+            let numbers = self.kernel.give_files(tracee, &files, STATE)?;
             for ((mapping, file), &number) in mappings.iter().zip(&numbers) {
                 let pages = private_pages(original, mapping, file, u64::MAX)?;
-                self.map_again(tracee, mapping, number, &pages)?;
+                self.kernel.map_again(tracee, mapping, number, &pages)?;
             }
-            self.inject(tracee, libc::SYS_fchdir, &[numbers[mappings.len()]])?;
+            self.kernel.inject(tracee, libc::SYS_fchdir, &[numbers[mappings.len()]])?;
             self.close_all(tracee)
         };
         replace().map_err(because("its mapped files cannot be replaced"))

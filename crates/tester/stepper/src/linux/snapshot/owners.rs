@@ -22,12 +22,16 @@ impl Stepper {
     ) -> Result<(), TraceError> {
         for (&(process, number), original) in originals {
             let (tracee, flags) = (tracees[&process], original.flags());
-            if self.signals.uses_sigio() && flags & libc::O_PATH == 0 {
+            if self.kernel.signals.uses_sigio() && flags & libc::O_PATH == 0 {
                 copy_receiver(original, &copies[&(tracee, number)], tracees)?;
             }
             if flags & O_ASYNC != 0 {
                 // The signal names the descriptor with which the flag was set.
-                self.inject(tracee, libc::SYS_fcntl, &[number as u64, libc::F_SETFL as u64, flags as u64])?;
+                self.kernel.inject(
+                    tracee,
+                    libc::SYS_fcntl,
+                    &[number as u64, libc::F_SETFL as u64, flags as u64],
+                )?;
             }
         }
         Ok(())

@@ -8,8 +8,8 @@ use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
 use crate::linux::kernel::addresses::Landmarks;
 use crate::linux::kernel::arch;
+use crate::linux::kernel::injection::TRAP;
 use crate::linux::kernel::trace_error::TraceError;
-use crate::linux::scheduler::switching::TRAP;
 use crate::sys;
 
 /// Docker forbids `kcmp`, so this changes a word in one process and looks at the other.
@@ -48,7 +48,11 @@ pub(super) fn clone_of(parent: Tracee) -> Result<Tracee, TraceError> {
 impl Stepper {
     /// Gives such a clone what the `original` may have changed since its birth.
     pub(super) fn finish_clone(&mut self, original: Tracee, clone: Tracee) -> Result<(), TraceError> {
-        self.inject(clone, libc::SYS_umask, &[number_in(&original.proc_file("status"), "Umask:", 8)?])?;
+        self.kernel.inject(
+            clone,
+            libc::SYS_umask,
+            &[number_in(&original.proc_file("status"), "Umask:", 8)?],
+        )?;
         arch::set_vectors(clone, &arch::vectors(original));
         Ok(())
     }

@@ -6,40 +6,19 @@
 
 use std::collections::VecDeque;
 use std::os::unix::fs::FileExt as _;
-use std::rc::Rc;
-
-use ovid_sorted::SortedMap;
 
 use super::disk::{Regular, implied_sync};
 use super::transfers::{gather_from, total, vector};
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::channels::Kind;
 use crate::files::contents::Change;
-use crate::files::durability::{Barrier, Scope, WHOLE};
+use crate::files::durability::{Scope, WHOLE};
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
-use crate::linux::kernel::open_files::{Channel, Copies, File};
+use crate::linux::kernel::aio::{Event, Operation};
+use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::threads::Until;
 use crate::shared::clock::{Layout, TICK_NS};
 use crate::sys::Descriptor;
-
-#[derive(Default)]
-pub(crate) struct Aio {
-    /// The finished operations, by process and context.
-    contexts: SortedMap<(Tracee, u64), VecDeque<Event>>,
-    running: Vec<Operation>,
-}
-
-/// The fields of `struct io_event`.
-type Event = [u64; 4];
-
-struct Operation {
-    context: (Tracee, u64),
-    due_ns: u64,
-    event: Event,
-    sync: Option<Barrier>,
-    eventfd: Option<Rc<Channel>>,
-}
 
 /// The arguments of `io_getevents`.
 struct Completions {
@@ -58,33 +37,7 @@ impl Completions {
     }
 }
 
-impl Aio {
-    pub(crate) fn duplicate(&self, copies: &mut impl Copies) -> Self {
-        let mut copy = Self::default();
-        for (&(owner, id), events) in &self.contexts {
-            copy.contexts.insert((copies.process(owner), id), events.clone());
-        }
-        for operation in &self.running {
-            let (owner, id) = operation.context;
-            // An operation can outlive its process.
-            let owner =
-                if self.contexts.contains_key(&operation.context) { copies.process(owner) } else { owner };
-            let eventfd = operation.eventfd.as_ref().map(|it| copies.channel(it));
-            copy.running.push(Operation { context: (owner, id), eventfd, ..*operation });
-        }
-        copy
-    }
-
-    pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.running.iter().map(|operation| operation.due_ns).min()
-    }
-
-    pub(crate) fn forget(&mut self, process: Tracee) {
-        self.contexts.retain(|context, _| context.0 != process);
-    }
-}
-
-impl Stepper {
+impl Syscall<'_> {
     /// `address` receives the new context.
     pub(super) fn create_aio_context(
         &mut self,
@@ -92,14 +45,14 @@ impl Stepper {
         capacity: u32,
         address: u64,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         if capacity == 0 || call.tracee.read_words(address)? != [0] {
             return Err(Errno::INVAL);
         }
         let Some(context @ 0..) = self.map_instead(call, 4096, libc::MAP_PRIVATE) else {
             return Ok(Action::Resume);
         };
-        self.aio.contexts.insert((call.process, context as u64), VecDeque::new());
+        self.kernel.aio.contexts.insert((call.process, context as u64), VecDeque::new());
         call.finish(
             call.tracee.write_words(address, &[context as u64]).map_or(-i64::from(libc::EFAULT), |()| 0),
         );
@@ -107,10 +60,10 @@ impl Stepper {
     }
 
     pub(super) fn destroy_aio_context(&mut self, call: &Call, context: u64) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        self.aio.contexts.remove(&(call.process, context)).ok_or(Errno::INVAL)?;
-        self.progress.changes += 1;
-        self.run_instead(call, libc::SYS_munmap, [context, 4096, 0, 0, 0, 0]);
+        self.kernel.shared.clock.spend(TICK_NS);
+        self.kernel.aio.contexts.remove(&(call.process, context)).ok_or(Errno::INVAL)?;
+        self.kernel.progress.changes += 1;
+        self.kernel.run_instead(call, libc::SYS_munmap, [context, 4096, 0, 0, 0, 0]);
         Ok(Action::Resume)
     }
 
@@ -122,12 +75,12 @@ impl Stepper {
         count: u64,
         blocks: u64,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        self.aio.contexts.get(&(call.process, context)).ok_or(Errno::INVAL)?;
+        self.kernel.shared.clock.spend(TICK_NS);
+        self.kernel.aio.contexts.get(&(call.process, context)).ok_or(Errno::INVAL)?;
         if let Some(stall) = self.stall_before_change(|it| it.disk_use("write", None, 0)) {
             return Ok(stall);
         }
-        self.shared.note_progress();
+        self.kernel.shared.note_progress();
         for index in 0..count {
             let block = call.tracee.read_words(blocks.wrapping_add(8 * index));
             if let Err(errno) = block.and_then(|[block]| self.submit(call, context, block)) {
@@ -139,49 +92,33 @@ impl Stepper {
 
     /// Linux cannot cancel operations on files either.
     pub(super) fn cancel_operation(&self, _: &Call) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         Err(Errno::INVAL)
     }
 
     pub(super) fn await_completions(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let Completions { context, count_min, timeout, .. } = Completions::of(call);
-        if self.aio.contexts.get(&(call.process, context)).ok_or(Errno::INVAL)?.len() as u64 >= count_min {
+        if self.kernel.aio.contexts.get(&(call.process, context)).ok_or(Errno::INVAL)?.len() as u64
+            >= count_min
+        {
             return self.take_completions(call);
         }
         let timeout_ns = (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
         let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
-        Ok(call.wait(Until::Change(self.progress.changes), deadline_ns))
+        Ok(call.wait(Until::Change(self.kernel.progress.changes), deadline_ns))
     }
 
     pub(super) fn take_completions(&mut self, call: &Call) -> Result<Action, Errno> {
         let Completions { context, count_max, buffer, .. } = Completions::of(call);
-        let events = self.aio.contexts.get_mut(&(call.process, context)).ok_or(Errno::INVAL)?;
+        let events = self.kernel.aio.contexts.get_mut(&(call.process, context)).ok_or(Errno::INVAL)?;
         let taken: Vec<Event> = events.drain(..events.len().min(count_max as usize)).collect();
         if taken.is_empty() {
-            self.shared.charge_poll();
+            self.kernel.shared.charge_poll();
         } else {
             call.tracee.write_words(buffer, taken.as_flattened())?;
         }
         Ok(Action::Return(taken.len() as i64))
-    }
-
-    pub(crate) fn finish_operations(&mut self) {
-        let now_ns = self.shared.clock.now();
-        let due: Vec<_> = self.aio.running.extract_if(.., |operation| operation.due_ns <= now_ns).collect();
-        for operation in due {
-            if let Some(barrier) = operation.sync {
-                self.storage.files.table().end_sync(barrier);
-            }
-            if let Some(events) = self.aio.contexts.get_mut(&operation.context) {
-                events.push_back(operation.event);
-            }
-            if let Some(eventfd) = operation.eventfd {
-                eventfd.table().increment(eventfd.id);
-            }
-            self.progress.changes += 1;
-            self.touch_files();
-        }
     }
 
     /// Starts the operation whose `struct iocb` is at the address `block`.
@@ -194,7 +131,7 @@ impl Stepper {
         let metadata = file.metadata()?;
         if operation == POLL || !metadata.is_file() && !metadata.is_dir() {
             return self.refuse("uses asynchronous I/O on something other than a file", libc::EINVAL);
-        } else if self.aio.running.len() >= RUNNING_MAX {
+        } else if self.kernel.aio.running.len() >= RUNNING_MAX {
             return Err(Errno::AGAIN);
         }
         let eventfd = (notification & 1 == 1)
@@ -208,7 +145,7 @@ impl Stepper {
             _ => vec![(buffer, length)],
         };
         let flags = (key_and_flags >> 32) as i32;
-        let inode = self.inode_of(&file);
+        let inode = self.kernel.inode_of(&file);
         let (mut result, scope) = match operation {
             READ | READ_VECTOR => (read(call.tracee, &file, &buffers, offset), None),
             WRITE | WRITE_VECTOR if file.flags() & libc::O_ACCMODE == libc::O_RDONLY => {
@@ -233,7 +170,7 @@ impl Stepper {
             ),
             _ => return Err(Errno::INVAL),
         };
-        let (mut sync, mut duration_ns) = (None, self.shared.schedule.spread(TRANSFER_NS));
+        let (mut sync, mut duration_ns) = (None, self.kernel.shared.schedule.spread(TRANSFER_NS));
         match scope.map(|scope| self.begin_sync(&scope, Some(number))) {
             Some(Ok((barrier, sync_ns))) => {
                 sync = Some(barrier);
@@ -243,9 +180,9 @@ impl Stepper {
             None => {}
         }
         let result = result.map_or_else(|Errno(errno)| -i64::from(errno) as u64, |count| count as u64);
-        self.aio.running.push(Operation {
+        self.kernel.aio.running.push(Operation {
             context: (call.process, context),
-            due_ns: self.shared.clock.now() + duration_ns,
+            due_ns: self.kernel.shared.clock.now() + duration_ns,
             event: [data, block, result, 0],
             sync,
             eventfd,

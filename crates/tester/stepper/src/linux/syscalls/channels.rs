@@ -13,41 +13,40 @@ use std::rc::Rc;
 use libc::{O_ASYNC, O_DIRECT, O_NONBLOCK, c_int};
 
 use super::transfers::Transfer;
-use super::{Action, Call};
-use crate::Resource;
+use super::{Action, Call, Syscall};
 use crate::capabilities::SYS_RESOURCE;
-use crate::channels::{Cause, Id, Kind, Mode, READABLE, Side, WRITABLE};
+use crate::channels::{Id, Kind, Mode, Side};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::open_files::{Channel, File};
-use crate::linux::kernel::signals::{Info, RESTART};
+use crate::linux::kernel::signal_sources::{F_OWNER_PGRP, F_OWNER_PID, F_OWNER_TID};
+use crate::linux::kernel::signals::RESTART;
 use crate::linux::kernel::table::commands::{
     F_GETOWN, F_GETOWN_EX, F_GETSIG, F_SETOWN, F_SETOWN_EX, F_SETSIG, FIOASYNC, FIONBIO, FIONREAD, SIOCOUTQ,
 };
 use crate::linux::kernel::table::{self, Flag};
 use crate::linux::kernel::threads::{Blocked, Until, Wake};
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn channel_of(&self, call: &Call, fd: c_int) -> Option<Rc<Channel>> {
-        self.descriptors.channel(call.process, fd)
+        self.kernel.descriptors.channel(call.process, fd)
     }
 
     pub(super) fn create_counter(&mut self, call: &Call, value: u32, flags: c_int) -> Action {
-        self.shared.charge_file_call();
-        if let Some(number @ 0..) = self.complete(call) {
+        self.kernel.shared.charge_file_call();
+        if let Some(number @ 0..) = self.kernel.complete(call) {
             let is_semaphore = flags & libc::EFD_SEMAPHORE != 0;
-            let id = self.stack.channels().create_counter(value, is_semaphore);
+            let id = self.kernel.net.channels().create_counter(value, is_semaphore);
             self.install(call, number as c_int, id, flags);
         }
         Action::Resume
     }
 
     pub(super) fn create_pipe(&mut self, call: &Call, address: u64, flags: c_int) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if let Some(numbers) = self.complete_pair(call, address)? {
-            let [reader, writer] = self.stack.channels().create_pipe();
+            let [reader, writer] = self.kernel.net.channels().create_pipe();
             self.install(call, numbers[0], reader, flags);
             self.install(call, numbers[1], writer, flags);
         }
@@ -63,7 +62,7 @@ impl Stepper {
         command: c_int,
         argument: u64,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         // It depends on the command which of these the argument is.
         let (value, address) = (argument as c_int, argument);
         let mode = channel.mode();
@@ -81,7 +80,7 @@ impl Stepper {
             }
             (libc::F_SETPIPE_SZ | libc::F_GETPIPE_SZ, Kind::Pipe(end)) => {
                 if command == libc::F_SETPIPE_SZ {
-                    let is_privileged = self.task().credentials().may(SYS_RESOURCE);
+                    let is_privileged = self.kernel.task().credentials().may(SYS_RESOURCE);
                     channel.table().set_capacity(end, value as u32, is_privileged)?;
                 }
                 return Ok(Action::Return(channel.table().capacity(end) as i64));
@@ -121,14 +120,16 @@ impl Stepper {
             (Some(channel), None) => channel.mode().owner.map_or(0, |(_, owner)| encode_owner(owner)),
             // The placeholder of a network socket remembers its owner.
             (None, Some(id)) => {
-                let arguments = [fd as u64, F_SETOWN as u64, self.ids.real_argument(id.into())?, 0, 0, 0];
-                self.signals.expect_sigio();
-                self.run_instead(call, libc::SYS_fcntl, arguments);
+                let arguments =
+                    [fd as u64, F_SETOWN as u64, self.kernel.ids.real_argument(id.into())?, 0, 0, 0];
+                self.kernel.signals.expect_sigio();
+                self.kernel.run_instead(call, libc::SYS_fcntl, arguments);
                 return Ok(Action::Resume);
             }
             (None, None) => {
-                match self.run_instead(call, libc::SYS_fcntl, [fd as u64, F_GETOWN as u64, 0, 0, 0, 0]) {
-                    Some(real @ 1..) => self.ids.shown(Tracee(real as c_int)),
+                match self.kernel.run_instead(call, libc::SYS_fcntl, [fd as u64, F_GETOWN as u64, 0, 0, 0, 0])
+                {
+                    Some(real @ 1..) => self.kernel.ids.shown(Tracee(real as c_int)),
                     _ => 0,
                 }
             }
@@ -160,18 +161,6 @@ impl Stepper {
         }
     }
 
-    /// Carries out what changes to channels mean for the rest of the program.
-    pub(crate) fn settle_channels(&mut self) {
-        self.descriptors.retain_in_flight(|parcel| self.stack.channels().parcel(parcel).is_some());
-        let signals = self.stack.channels().take_signals(self.stack.program);
-        for (mode, cause) in signals {
-            self.send_sigio(mode, cause);
-        }
-        if self.stack.channels().is_over_limit() {
-            self.exceed(Resource::Memory, self.tasks.get(&self.current).map(|it| it.tracee));
-        }
-    }
-
     /// The deadline for the timeout that a socket may have.
     pub(super) fn channel_deadline(&mut self, channel: &Channel, side: Side) -> Option<u64> {
         let Kind::Socket(_) = channel.kind else { return None };
@@ -190,7 +179,7 @@ impl Stepper {
     fn complete_pair(&mut self, call: &Call, address: u64) -> Result<Option<[c_int; 2]>, Errno> {
         // The kernel can write to a page that the stepper cannot read, which would leave them untracked.
         call.tracee.read_words::<1>(address)?;
-        if self.complete(call) != Some(0) {
+        if self.kernel.complete(call) != Some(0) {
             return Ok(None);
         }
         let [numbers] = call.tracee.read_words(address)?;
@@ -199,45 +188,22 @@ impl Stepper {
 
     /// Makes a placeholder stand for a new channel.
     fn install(&mut self, call: &Call, number: c_int, id: Id, flags: c_int) {
-        let channel = Channel::hold(&self.stack, id);
+        let channel = Channel::hold(&self.kernel.net, id);
         channel.change_mode(|mode| set_flags(mode, flags));
-        self.descriptors.set(call.process, number, Some(File::Channel(channel)));
+        self.kernel.descriptors.set(call.process, number, Some(File::Channel(channel)));
     }
 
     fn set_owner(&self, channel: &Channel, owner @ [kind, id]: [c_int; 2]) -> Result<(), Errno> {
         if !(F_OWNER_TID..=F_OWNER_PGRP).contains(&kind) {
             return Err(Errno::INVAL);
-        } else if id != 0 && self.ids.real(id).is_none() && self.processes.members(id).next().is_none() {
+        } else if id != 0
+            && self.kernel.ids.real(id).is_none()
+            && self.kernel.processes.members(id).next().is_none()
+        {
             return Err(Errno(libc::ESRCH));
         }
-        channel.change_mode(|mode| mode.owner = Some((self.stack.program, owner)));
+        channel.change_mode(|mode| mode.owner = Some((self.kernel.net.program, owner)));
         Ok(())
-    }
-
-    fn send_sigio(&mut self, mode: Mode, cause: Cause) {
-        let Mode { async_number: Some(number), owner: Some((_, [kind, id])), signal, .. } = mode else {
-            unreachable!("only such a channel sends signals")
-        };
-        let band = match cause {
-            Cause::Input => READABLE,
-            Cause::Room => WRITABLE,
-            Cause::Hangup => libc::POLLHUP | libc::POLLERR,
-        };
-        let info = match signal {
-            0 => Info::new(libc::SIGIO, libc::SI_KERNEL, [0; 4]),
-            _ => Info::new(signal, cause as c_int, [band.into(), 0, number, 0]),
-        };
-        let receivers: Vec<_> = match kind {
-            F_OWNER_PID => vec![(id, None)],
-            F_OWNER_PGRP => self.processes.members(id).map(|member| (member, None)).collect(),
-            _ => {
-                let threads = self.tasks.iter().filter(|(_, task)| task.id == id);
-                threads.map(|(&slot, task)| (task.process, Some(slot))).collect()
-            }
-        };
-        for (process, slot) in receivers {
-            self.post(process, slot, info);
-        }
     }
 }
 
@@ -282,7 +248,3 @@ fn set_flags(mode: &mut Mode, flags: c_int) {
 fn set_async(mode: &mut Mode, number: c_int, is_on: bool) {
     mode.async_number = is_on.then_some(mode.async_number.unwrap_or(number));
 }
-
-const F_OWNER_TID: c_int = 0;
-const F_OWNER_PID: c_int = 1;
-const F_OWNER_PGRP: c_int = 2;

@@ -12,54 +12,20 @@ use std::path::{Path, PathBuf};
 use libc::{O_ACCMODE, O_RDONLY, O_WRONLY};
 
 use super::requests::Request;
-use super::{Call, names, proc, status};
+use super::{Call, Syscall, names, proc, status};
 use crate::EPOCH_NS;
 use crate::capabilities::FOWNER;
 use crate::files::attributes::{DISK_DEVICE, MEMORY_DEVICE, Status};
 use crate::files::inode::{Attributes, Caller, Kind, READ, WRITE};
 use crate::files::tree::MountInfo;
-use crate::host::ProcessIds;
+use crate::host::ProcessIds as _;
 use crate::host::paths::Target;
 use crate::host::procfs::{self, Procfs};
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::Errno;
 use crate::host::view::bytes;
-use crate::linux::Stepper;
 use crate::linux::kernel::setup;
 
-/// The processes as the running thread sees them.
-impl ProcessIds for Stepper {
-    fn real(&self, id: i32) -> Option<Tracee> {
-        self.ids.real(id)
-    }
-
-    fn shown(&self, tracee: Tracee) -> i32 {
-        self.ids.shown(tracee)
-    }
-
-    fn caller(&self, call: &Call) -> i32 {
-        self.ids.caller(call)
-    }
-
-    fn loaded_program(&self, process: Tracee) -> Option<PathBuf> {
-        let address = self.processes.get(self.ids.shown(process))?.program_address?;
-        process.mappings().into_iter().find(|it| it.range.contains(&address)).map(|it| it.path)
-    }
-
-    fn zombie_folder(&self, id: i32) -> Option<PathBuf> {
-        let folder = self.write_zombie_folder(self.processes.zombies().find(|it| it.id == id)?);
-        folder.inspect_err(|error| log::warn!("stepper: no folder for a zombie id={id}: {error}")).ok()
-    }
-
-    fn may_inspect(&self, process: Tracee) -> bool {
-        let Some(own) = self.task().credentials.as_ref().filter(|_| process != self.task().tracee) else {
-            return true;
-        };
-        let target = self.processes.get(self.ids.shown(process));
-        target.is_some_and(|it| own.may_inspect(&self.credentials_of(process), it.is_dumpable))
-    }
-}
-
-impl Stepper {
+impl Syscall<'_> {
     /// Returns the result of a call on names or attributes, unless it is the same as for any other host.
     pub(super) fn answer_in_container(
         &mut self,
@@ -77,7 +43,10 @@ impl Stepper {
         if let Request::ReadLink(buffer, capacity) = *request {
             let is_program = procfs::owner(&path).is_some() && path.ends_with("exe");
             let Ok(real) = fs::read_link(&path) else { return Ok(None) };
-            let shown = self.host.shown(&Procfs { call, ids: self }.magic_target(&path, real)?);
+            let shown = self
+                .kernel
+                .interceptor
+                .shown(&Procfs { call, ids: &self.kernel.process_view() }.magic_target(&path, real)?);
             return is_program.then(|| names::write_link(call, bytes(&shown), buffer, capacity)).transpose();
         }
         let follows = target.name.is_empty() || flags & libc::AT_SYMLINK_NOFOLLOW == 0;
@@ -85,7 +54,7 @@ impl Stepper {
         let Some(status) = self.status_in_container(call, target, &real, follows) else {
             return if matches!(request, Request::Status { .. }) { Ok(None) } else { Err(Errno::OPNOTSUPP) };
         };
-        let caller = &self.host.caller;
+        let caller = &self.kernel.interceptor.caller;
         match *request {
             Request::Status { buffer, is_extended } if status.kind == Kind::Device => {
                 let number = (libc::major(real.rdev()), libc::minor(real.rdev()));
@@ -97,13 +66,13 @@ impl Stepper {
             Request::Access(wanted) => self.check_in_container(&path, &status, wanted)?,
             Request::SetOwner(user, group) => {
                 status.attributes.check_new_owner(caller, user, group)?;
-                if let Some(stream) = self.streams.attributes_mut(&real) {
+                if let Some(stream) = self.kernel.streams.attributes_mut(&real) {
                     (stream.user, stream.group) =
                         (user.unwrap_or(stream.user), group.unwrap_or(stream.group));
                 }
             }
             Request::SetMode(mode) if caller.user == status.attributes.user || caller.may(FOWNER) => {
-                if let Some(stream) = self.streams.attributes_mut(&real) {
+                if let Some(stream) = self.kernel.streams.attributes_mut(&real) {
                     stream.mode = mode & 0o7777;
                 }
             }
@@ -131,7 +100,9 @@ impl Stepper {
             O_WRONLY => WRITE,
             _ => READ | WRITE,
         };
-        if is_private(&path) && procfs::owner(&path).is_some_and(|owner| !self.may_inspect(owner)) {
+        if is_private(&path)
+            && procfs::owner(&path).is_some_and(|owner| !self.kernel.process_view().may_inspect(owner))
+        {
             return Err(Errno::ACCES);
         }
         // A missing file may be one that is generated.
@@ -149,7 +120,10 @@ impl Stepper {
         flags: i32,
     ) -> Result<Option<i32>, Errno> {
         let is_guarded = is_private(real) || proc::linked_descriptor(call, real).is_some();
-        if !self.has_root() || !is_guarded || procfs::owner(real).is_none_or(|owner| owner == call.process) {
+        if !self.kernel.has_root()
+            || !is_guarded
+            || procfs::owner(real).is_none_or(|owner| owner == call.process)
+        {
             return Ok(None);
         }
         let mode = flags & O_ACCMODE;
@@ -169,7 +143,7 @@ impl Stepper {
     pub(super) fn container_mounts(&self, is_detailed: bool) -> String {
         let mut text = String::new();
         for (next, MountInfo { path, device, is_read_only, is_executable }) in
-            (23..).zip(self.storage.files.table().mount_table())
+            (23..).zip(self.kernel.storage.files.table().mount_table())
         {
             let path = path.to_string_lossy().replace(' ', "\\040");
             // The first three ids are those of `statx`.
@@ -198,7 +172,9 @@ impl Stepper {
 
     fn path_for_stepper(&self, call: &Call, target: &Target) -> PathBuf {
         match call.fd() {
-            _ if !target.name.is_empty() => Procfs { call, ids: self }.for_supervisor(&target.file.real),
+            _ if !target.name.is_empty() => {
+                Procfs { call, ids: &self.kernel.process_view() }.for_supervisor(&target.file.real)
+            }
             libc::AT_FDCWD => call.tracee.proc_path("cwd"),
             number => call.tracee.proc_path(&format!("fd/{number}")),
         }
@@ -223,7 +199,7 @@ impl Stepper {
         }
         let kinds = [Kind::Regular, Kind::Folder, Kind::Pipe, Kind::Socket, Kind::Device];
         let kind = kinds.into_iter().find(|kind| kind.bits() == real.mode() & libc::S_IFMT)?;
-        let owner = Caller { now_ns: EPOCH_NS.into(), ..self.host.caller.clone() };
+        let owner = Caller { now_ns: EPOCH_NS.into(), ..self.kernel.interceptor.caller.clone() };
         let mut status = Status {
             device: (libc::major(real.dev()), libc::minor(real.dev())),
             inode: real.ino(),
@@ -233,7 +209,7 @@ impl Stepper {
             pages: real.len().div_ceil(crate::files::PAGE),
             attributes: Attributes::new(real.mode() & 0o777, &owner),
         };
-        if let Some(stream) = self.streams.attributes_mut(real) {
+        if let Some(stream) = self.kernel.streams.attributes_mut(real) {
             status.attributes = stream.clone();
         } else if matches!(kind, Kind::Device | Kind::Folder) {
             (status.device, status.inode) = (MEMORY_DEVICE, 1 + real.rdev());
@@ -244,10 +220,10 @@ impl Stepper {
 
     /// The user and the group, unless the file is root's.
     fn owner_in_proc(&self, shown: &Path, status: &Status) -> Option<(u32, u32)> {
-        let process = self.ids.real(procfs::owner(shown)?.0)?;
+        let process = self.kernel.ids.real(procfs::owner(shown)?.0)?;
         let is_public = status.kind == Kind::Folder && status.attributes.mode == 0o555;
-        let owner = self.credentials_of(process);
-        (is_public || self.processes.get(self.ids.shown(process))?.is_dumpable)
+        let owner = self.kernel.credentials_of(process);
+        (is_public || self.kernel.processes.get(self.kernel.ids.shown(process))?.is_dumpable)
             .then_some((owner.user.effective, owner.group.effective))
     }
 
@@ -255,8 +231,8 @@ impl Stepper {
         let owner = procfs::owner(path).filter(|_| path.iter().all(|name| name != "net"));
         let is_allowed = if status.device != proc::PROC_DEVICE || owner.is_some() {
             // Even an undumpable process can list its descriptors.
-            status.attributes.permit(&self.host.caller, status.kind, wanted)
-                || owner == Some(self.task().tracee) && path.ends_with("fd")
+            status.attributes.permit(&self.kernel.interceptor.caller, status.kind, wanted)
+                || owner == Some(self.kernel.task().tracee) && path.ends_with("fd")
         } else if wanted & WRITE != 0 {
             return Err(Errno(libc::EROFS));
         } else {

@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use libc::{AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, SOL_SOCKET, c_int, cmsghdr, msghdr};
 
+use super::Syscall;
 use crate::host::socket::Address;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::Socket;
 use crate::net::{Dispatch, Envelope, HOP_LIMIT};
 use crate::shared::clock::{Layout, REALTIME};
@@ -19,7 +19,7 @@ pub(super) struct Control {
     pub(super) data: Vec<u8>,
 }
 
-impl Stepper {
+impl Syscall<'_> {
     /// How a datagram is sent, by the socket's options and the call's control messages.
     pub(super) fn dispatch_of(
         &mut self,
@@ -34,7 +34,7 @@ impl Stepper {
         let hop_limit = option(libc::IP_TTL, libc::IPV6_UNICAST_HOPS).filter(|&value| value >= 0);
         let traffic_class = option(libc::IP_TOS, libc::IPV6_TCLASS).filter(|&value| value >= 0 || !is_v6);
         let discovery = option(libc::IP_MTU_DISCOVER, libc::IPV6_MTU_DISCOVER);
-        let clock = &self.shared.clock;
+        let clock = &self.kernel.shared.clock;
         let mut dispatch = Dispatch {
             to,
             source: None,
@@ -68,7 +68,7 @@ impl Stepper {
                 controls.push(Control { level, kind, data: parts.concat() });
             }
         };
-        let time_ns = self.shared.clock.origin(REALTIME)? + envelope.arrived_ns;
+        let time_ns = self.kernel.shared.clock.origin(REALTIME)? + envelope.arrived_ns;
         let time = |layout: Layout| layout.encode(time_ns).map(u64::to_ne_bytes);
         for (name, layout) in TIMESTAMPS {
             add(SOL_SOCKET, name, name, &[time(layout).as_flattened()]);
@@ -84,7 +84,7 @@ impl Stepper {
             add(SOL_SOCKET, libc::SO_RXQ_OVFL, libc::SO_RXQ_OVFL, &[&envelope.overflows.to_ne_bytes()]);
         }
         let (to, hops) = (envelope.destination, c_int::from(envelope.hop_limit).to_ne_bytes());
-        let place = self.interfaces.iter().position(|interface| interface.address == to.ip());
+        let place = self.kernel.interfaces.iter().position(|interface| interface.address == to.ip());
         let index = (place.unwrap_or(0) as u32 + 1).to_ne_bytes();
         match to.ip() {
             IpAddr::V4(ip) => {
@@ -142,7 +142,7 @@ impl Stepper {
             }
             (SOL_SOCKET, libc::SCM_RIGHTS | libc::SCM_CREDENTIALS | libc::SO_MARK | libc::SO_PRIORITY) => {}
             (SOL_SOCKET, kind) if TIMESTAMPING.contains(&kind) || kind == libc::SO_TXTIME => {
-                self.notice(crate::Notice::Ignored(
+                self.kernel.notice(crate::Notice::Ignored(
                     "asks for or sets the time at which a datagram leaves".to_owned(),
                 ));
             }
@@ -155,7 +155,7 @@ impl Stepper {
     }
 
     fn chosen_source(&self, interface: [u8; 4], source: IpAddr) -> Result<Option<IpAddr>, Errno> {
-        if u32::from_ne_bytes(interface) as usize > self.interfaces.len() {
+        if u32::from_ne_bytes(interface) as usize > self.kernel.interfaces.len() {
             return Err(Errno(libc::ENODEV));
         }
         Ok(Some(source).filter(|source| !source.is_unspecified()))

@@ -10,12 +10,11 @@ use std::rc::Rc;
 use libc::{POLLIN, POLLOUT};
 
 use super::disk::Regular;
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::channels::Kind;
 use crate::channels::envelopes::Envelope;
 use crate::files::contents::Change;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::open_files::{Channel, Socket};
 use crate::sys::{self, Descriptor};
@@ -51,10 +50,10 @@ struct End {
     offset: Option<u64>,
 }
 
-impl Stepper {
+impl Syscall<'_> {
     /// A `sendfile` that has waited for its socket has already sent `done` bytes.
     pub(super) fn copy(&mut self, call: &Call, done: usize) -> Result<Action, Errno> {
-        self.shared.charge_poll();
+        self.kernel.shared.charge_poll();
         let Copying { method, source, sink, count, flags } = Copying::of(call);
         assert!(done == 0 || method == Method::Sendfile && done < count, "only sendfile waits halfway");
         let source = self.end_of_copy(call, source)?;
@@ -84,9 +83,9 @@ impl Stepper {
             return self.copy_to_socket(call, &source, socket, (done, count), waits);
         }
         let take = |room: usize| source.peek(room.min(count));
-        let action = if let Some(stream) = self.streams.output_stream(&sink.metadata) {
+        let action = if let Some(stream) = self.kernel.streams.output_stream(&sink.metadata) {
             self.print(stream, take(usize::MAX)?)
-        } else if self.streams.is_report_file(&sink.metadata) {
+        } else if self.kernel.streams.is_report_file(&sink.metadata) {
             self.report(call, take(usize::MAX)?)
         } else if let Some(channel) = &sink.channel {
             let room = channel.table().room_bytes(channel.id).max(1);
@@ -107,7 +106,7 @@ impl Stepper {
                 source.consume(call, count).and(sink.advance(call, count)).map(|()| Some(count as i64))
             };
             if length > 0 {
-                self.shared.note_progress();
+                self.kernel.shared.note_progress();
             }
             let target = Regular { number: sink.number, file: &sink.file, metadata: &sink.metadata };
             return self.change_file(call, target, &change, 0, copy);
@@ -117,7 +116,7 @@ impl Stepper {
             Action::Return((&*sink.file.file).write(&take(room)?)? as i64)
         };
         if let Action::Return(count @ 1..) = action {
-            self.shared.note_progress();
+            self.kernel.shared.note_progress();
             source.consume(call, count as u64)?;
             sink.advance(call, count as u64)?;
         }
@@ -144,7 +143,7 @@ impl Stepper {
     }
 
     fn end_of_copy(&mut self, call: &Call, (number, address): (i32, u64)) -> Result<End, Errno> {
-        let channel = self.descriptors.channel(call.process, number);
+        let channel = self.kernel.descriptors.channel(call.process, number);
         let is_counter = channel.as_ref().is_some_and(|it| it.kind == Kind::Counter);
         if is_counter || self.terminal_of(call, number).is_some() {
             // Programs then fall back to `read` and `write`.
@@ -162,7 +161,7 @@ impl Stepper {
             number,
             file,
             metadata,
-            socket: self.descriptors.socket(call.process, number),
+            socket: self.kernel.descriptors.socket(call.process, number),
             channel,
             address,
             offset,

@@ -1,6 +1,6 @@
 //! The calls that change or sync the contents of files.
 //!
-//! Every write goes through [`Stepper::record_change`], and every sync through [`Stepper::begin_sync`].
+//! Every write goes through [`Syscall::record_change`], and every sync through [`Syscall::begin_sync`].
 //!
 //! A server's thread stalls briefly before each change. That ends the step, so a crash can fall between a
 //! message and a write, or between two writes. A sync takes a seeded time, and takes effect at its end. It
@@ -15,14 +15,13 @@ use std::os::unix::fs::FileExt as _;
 use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
 
 use super::transfers::Transfer;
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::DiskUse;
 use crate::files::contents::Change;
 use crate::files::durability::{Barrier, Scope, WHOLE};
 use crate::files::{Ino, PAGE};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::storage::FileUse;
 use crate::linux::kernel::threads::State;
 use crate::shared::Phase;
@@ -36,7 +35,7 @@ pub(super) struct Regular<'a> {
     pub(super) metadata: &'a Metadata,
 }
 
-impl Stepper {
+impl Syscall<'_> {
     /// Applies the rules for a change: the stall, the free space, the record, and the flags that make a write
     /// synchronous. `perform` makes the change and returns the call's result. If it returns `None`, the
     /// kernel makes the change.
@@ -55,7 +54,7 @@ impl Stepper {
         }
         let bytes = change.range().end.saturating_sub(change.range().start);
         if let Some(stall) =
-            self.stall_before_change(|it| it.disk_use("write", it.inode_of(target.file), bytes))
+            self.stall_before_change(|it| it.disk_use("write", it.kernel.inode_of(target.file), bytes))
         {
             return Ok(stall);
         }
@@ -64,7 +63,7 @@ impl Stepper {
         let Some(scope) = inode.and_then(|inode| implied_sync(inode, change, flags, write_flags)) else {
             return Ok(result.map_or(Action::Pass, Action::Return));
         };
-        match result.or_else(|| self.complete(call)) {
+        match result.or_else(|| self.kernel.complete(call)) {
             Some(result) => self.wait_for_sync(result, &scope, Some(target.number)),
             None => Ok(Action::Yield),
         }
@@ -77,12 +76,12 @@ impl Stepper {
         target: Regular<'_>,
         change: &Change,
     ) -> Result<Option<Ino>, Errno> {
-        let Some(inode) = self.inode_of(target.file) else {
-            return self.on_descriptor_use(target.number, FileUse::Change).map(|()| None);
+        let Some(inode) = self.kernel.inode_of(target.file) else {
+            return self.kernel.on_descriptor_use(target.number, FileUse::Change).map(|()| None);
         };
-        let (mut table, length) = (self.storage.files.table(), target.metadata.len());
+        let (mut table, length) = (self.kernel.storage.files.table(), target.metadata.len());
         let fits = match change {
-            _ if !self.storage.is_full => true,
+            _ if !self.kernel.storage.is_full => true,
             Change::Write(range) | Change::Zero(range) => {
                 range.start + table.room_on_full_disk(inode, range, length) == range.end
             }
@@ -92,7 +91,7 @@ impl Stepper {
         if !fits {
             return Err(Errno(libc::ENOSPC));
         }
-        table.change(&self.host.caller, inode, change, length).map(|()| Some(inode))
+        table.change(&self.kernel.interceptor.caller, inode, change, length).map(|()| Some(inode))
     }
 
     pub(super) fn write_file(
@@ -109,11 +108,11 @@ impl Stepper {
             None => (&*file.file).stream_position()?,
         };
         let range = start..start.saturating_add(transfer.length()?.min(WRITE_BYTES_MAX));
-        if self.storage.is_full
+        if self.kernel.storage.is_full
             && file.flags() & libc::O_DIRECT == 0
-            && let Some(inode) = self.inode_of(file)
+            && let Some(inode) = self.kernel.inode_of(file)
         {
-            let room = self.storage.files.table().room_on_full_disk(inode, &range, metadata.len());
+            let room = self.kernel.storage.files.table().room_on_full_disk(inode, &range, metadata.len());
             let perform = || {
                 let count = file.file.write_at(&transfer.gather(room as usize)?, start)?;
                 if transfer.offset.is_none() {
@@ -136,17 +135,22 @@ impl Stepper {
 
     /// Handles `ftruncate`.
     pub(super) fn truncate(&mut self, call: &Call, fd: RawFd, length: u64) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let (file, metadata) = self.file_of(call, fd)?;
         let is_writable = metadata.is_file() && file.flags() & libc::O_ACCMODE != libc::O_RDONLY;
-        let Some(inode) = self.inode_of(&file).filter(|_| is_writable) else {
-            return self.on_descriptor_use(fd, FileUse::Change).map(|()| Action::Pass);
+        let Some(inode) = self.kernel.inode_of(&file).filter(|_| is_writable) else {
+            return self.kernel.on_descriptor_use(fd, FileUse::Change).map(|()| Action::Pass);
         };
         if let Some(stall) = self.stall_before_change(|it| it.disk_use("truncate", Some(inode), 0)) {
             return Ok(stall);
         }
         let length = allowed_length(call, length)?;
-        self.storage.files.table().set_length(&self.host.caller, inode, length).map(|()| Action::Return(0))
+        self.kernel
+            .storage
+            .files
+            .table()
+            .set_length(&self.kernel.interceptor.caller, inode, length)
+            .map(|()| Action::Return(0))
     }
 
     /// Handles `fallocate`.
@@ -158,7 +162,7 @@ impl Stepper {
         start: u64,
         length: u64,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let (file, metadata) = self.file_of(call, fd)?;
         let (range, lengthens) = (start..start.saturating_add(length), mode & FALLOC_FL_KEEP_SIZE == 0);
         let change = match mode & !FALLOC_FL_KEEP_SIZE {
@@ -183,28 +187,31 @@ impl Stepper {
         flags: i32,
         number: RawFd,
     ) -> Result<(), Errno> {
-        self.shared_words.forget(call.process);
+        self.kernel.shared_words.forget(call.process);
         if flags & (libc::MAP_SHARED | libc::MAP_ANONYMOUS) != libc::MAP_SHARED {
             return Ok(());
         }
-        self.on_descriptor_use(number, FileUse::SharedMapping)?;
+        self.kernel.on_descriptor_use(number, FileUse::SharedMapping)?;
         if !self.is_in_image(call, number)
-            && let Some(inode) = self.unshare(call, number)?
+            && let Some(inode) = self.kernel.unshare(call, number)?
             && access & libc::PROT_WRITE != 0
         {
-            self.storage.files.table().note_mapping(&self.host.caller, inode)?;
+            self.kernel.storage.files.table().note_mapping(&self.kernel.interceptor.caller, inode)?;
         }
         Ok(())
     }
 
     /// Such a file is open only for reading, and not worth a copy. It can be huge, as Java's modules are.
     fn is_in_image(&self, call: &Call, number: i32) -> bool {
-        self.has_root()
-            && self.inode_at(call.tracee, number).is_some_and(|it| self.storage.files.table().is_in_image(it))
+        self.kernel.has_root()
+            && self
+                .kernel
+                .inode_at(call.tracee, number)
+                .is_some_and(|it| self.kernel.storage.files.table().is_in_image(it))
     }
 
     pub(super) fn sync_everything(&mut self, _: &Call) -> Result<Action, Errno> {
-        self.shared.charge_work();
+        self.kernel.shared.charge_work();
         self.wait_for_sync(0, &Scope::Everything, None)
     }
 
@@ -218,17 +225,17 @@ impl Stepper {
 
     /// `sync_file_range` promises no durability.
     pub(super) fn sync_range(&self, _: &Call) -> Action {
-        self.shared.charge_work();
+        self.kernel.shared.charge_work();
         Action::Return(0)
     }
 
     fn sync_descriptor(&mut self, call: &Call, fd: RawFd, is_data_only: bool) -> Result<Action, Errno> {
-        self.shared.charge_work();
+        self.kernel.shared.charge_work();
         let (file, metadata) = self.file_of(call, fd)?;
         if !metadata.is_file() && !metadata.is_dir() || file.flags() & libc::O_PATH != 0 {
             return Ok(Action::Pass);
         }
-        let Some(inode) = self.inode_of(&file) else { return Ok(Action::Return(0)) };
+        let Some(inode) = self.kernel.inode_of(&file) else { return Ok(Action::Return(0)) };
         self.wait_for_sync(0, &Scope::File { inode, range: WHOLE, is_data_only }, Some(fd))
     }
 
@@ -239,32 +246,34 @@ impl Stepper {
         scope: &Scope,
         number: Option<RawFd>,
     ) -> Result<(Barrier, u64), Errno> {
-        let has_failed = self.storage.are_syncs_failing && self.storage.files.table().fail_sync(scope);
+        let has_failed =
+            self.kernel.storage.are_syncs_failing && self.kernel.storage.files.table().fail_sync(scope);
         if has_failed && let &Scope::File { inode, .. } = scope {
-            self.storage.activity.has_failed_sync = true;
+            self.kernel.storage.activity.has_failed_sync = true;
             self.mark_open_files(inode);
         }
-        let is_told = number.is_some_and(|number| self.storage.tell(self.task().process, number));
+        let is_told =
+            number.is_some_and(|number| self.kernel.storage.tell(self.kernel.task().process, number));
         if has_failed || is_told {
             return Err(Errno::IO);
         }
         let inode = if let &Scope::File { inode, .. } = scope { Some(inode) } else { None };
-        self.storage.activity.disk_use = Some(self.disk_use("sync", inode, 0));
-        let barrier = self.storage.files.table().begin_sync(scope);
-        Ok((barrier, self.storage.sync_duration_ns(&self.shared.schedule)))
+        self.kernel.storage.activity.disk_use = Some(self.disk_use("sync", inode, 0));
+        let barrier = self.kernel.storage.files.table().begin_sync(scope);
+        Ok((barrier, self.kernel.storage.sync_duration_ns(&self.kernel.shared.schedule)))
     }
 
     pub(super) fn disk_use(&self, verb: &'static str, inode: Option<Ino>, bytes: u64) -> DiskUse {
-        let name = inode.and_then(|inode| self.storage.files.table().name_of(inode));
+        let name = inode.and_then(|inode| self.kernel.storage.files.table().name_of(inode));
         DiskUse { verb, name: name.unwrap_or_default(), bytes }
     }
 
     pub(super) fn stall_before_change(&mut self, describe: impl FnOnce(&Self) -> DiskUse) -> Option<Action> {
-        if !self.is_server || self.shared.thread().has_stalled.get() {
+        if !self.kernel.is_server || self.kernel.shared.thread().has_stalled.get() {
             return None;
         }
-        self.storage.activity.disk_use = Some(describe(self));
-        self.shared.stall(CHANGE_NS);
+        self.kernel.storage.activity.disk_use = Some(describe(self));
+        self.kernel.shared.stall(CHANGE_NS);
         Some(Action::Yield)
     }
 
@@ -276,7 +285,7 @@ impl Stepper {
         length: u64,
         flags: i32,
     ) -> Result<Action, Errno> {
-        self.shared.charge_work();
+        self.kernel.shared.charge_work();
         if flags & !libc::MS_INVALIDATE != libc::MS_SYNC || !start.is_multiple_of(PAGE) || length == 0 {
             return Ok(Action::Pass);
         }
@@ -285,7 +294,7 @@ impl Stepper {
             let part = start.max(mapping.range.start)..end.min(mapping.range.end);
             let in_file = |address: u64| address - mapping.range.start + mapping.offset;
             if !part.is_empty()
-                && let Some(inode) = self.storage.files.table().inode_of(&mapping.path)
+                && let Some(inode) = self.kernel.storage.files.table().inode_of(&mapping.path)
             {
                 scopes.push(Scope::File {
                     inode,
@@ -297,31 +306,31 @@ impl Stepper {
         let Some(last) = scopes.pop() else { return Ok(Action::Pass) };
         for scope in scopes {
             let (barrier, _) = self.begin_sync(&scope, None)?;
-            self.storage.files.table().end_sync(barrier);
+            self.kernel.storage.files.table().end_sync(barrier);
         }
         self.wait_for_sync(0, &last, None)
     }
 
     fn wait_for_sync(&mut self, result: i64, scope: &Scope, number: Option<RawFd>) -> Result<Action, Errno> {
         let (barrier, duration_ns) = self.begin_sync(scope, number)?;
-        self.task_mut().state = State::Syncing(barrier);
-        Ok(self.suspend(Phase::RETURNING, result, self.shared.clock.now() + duration_ns))
+        self.kernel.task_mut().state = State::Syncing(barrier);
+        Ok(self.suspend(Phase::RETURNING, result, self.kernel.shared.clock.now() + duration_ns))
     }
 
     /// Arranges for each open file of an inode to report a failed sync.
     fn mark_open_files(&mut self, inode: Ino) {
-        let files = self.storage.files.clone();
-        match self.descriptions(|real| files.table().inode_of(real) == Some(inode)) {
+        let files = self.kernel.storage.files.clone();
+        match self.kernel.descriptions(|real| files.table().inode_of(real) == Some(inode)) {
             Ok(descriptions) => {
                 for description in descriptions {
                     let shown = description
                         .descriptors
                         .iter()
-                        .map(|&(owner, number)| (self.ids.shown(owner), number));
-                    self.storage.add_untold(shown.collect());
+                        .map(|&(owner, number)| (self.kernel.ids.shown(owner), number));
+                    self.kernel.storage.add_untold(shown.collect());
                 }
             }
-            Err(error) => self.fail(error),
+            Err(error) => self.kernel.fail(error),
         }
     }
 }

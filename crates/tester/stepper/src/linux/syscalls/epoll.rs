@@ -4,31 +4,30 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::{Epoll, File, Other};
 use crate::shared::epolls::{Control, Member};
 use crate::sys::EpollEvent;
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn create_epoll(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        self.process_mut().needs_io_uring = false;
-        let Some(set) = self.shared.epolls.create_set() else {
+        self.kernel.shared.charge_file_call();
+        self.kernel.process_mut().needs_io_uring = false;
+        let Some(set) = self.kernel.shared.epolls.create_set() else {
             return self.refuse("has more than 16,383 epoll sets", libc::EMFILE);
         };
         let epoll = Epoll {
             set,
-            shared: self.shared.clone(),
-            stack: Rc::clone(&self.stack),
+            shared: self.kernel.shared.clone(),
+            stack: Rc::clone(&self.kernel.net),
             kernel: OnceCell::new(),
             idle_at: Cell::new(0),
             others: RefCell::default(),
             starts_with_kernel: Cell::new(false),
         };
-        if let Some(number @ 0..) = self.complete(call) {
-            self.descriptors.set(call.process, number as RawFd, Some(File::Epoll(Rc::new(epoll))));
+        if let Some(number @ 0..) = self.kernel.complete(call) {
+            self.kernel.descriptors.set(call.process, number as RawFd, Some(File::Epoll(Rc::new(epoll))));
         }
         Ok(Action::Resume)
     }
@@ -41,12 +40,12 @@ impl Stepper {
         number: RawFd,
         event: u64,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let Some(File::Epoll(epoll)) = self.descriptors.emulated(call.process, set).cloned() else {
+        self.kernel.shared.charge_file_call();
+        let Some(File::Epoll(epoll)) = self.kernel.descriptors.emulated(call.process, set).cloned() else {
             return Ok(Action::Pass);
         };
         let member =
-            self.descriptors.emulated(call.process, number).filter(|it| !matches!(it, File::Timer(_)));
+            self.kernel.descriptors.emulated(call.process, number).filter(|it| !matches!(it, File::Timer(_)));
         let Some(member) = member.cloned() else {
             if epoll.kernel.get().is_none() {
                 let _ = epoll.kernel.set(self.descriptor(call, set)?);
@@ -55,11 +54,11 @@ impl Stepper {
         };
         let read = || call.tracee.read(event, EpollEvent::BYTES).map(|it| EpollEvent::decode(&it));
         let control = Control::decode(operation, read)?;
-        self.stack.deliver_wakes();
-        self.stack.note_news();
+        self.kernel.net.deliver_wakes();
+        self.kernel.net.note_news();
         let control_mailbox = |mailbox: Option<u32>| {
             let member = Member { set: epoll.set, socket: mailbox.ok_or(Errno::NOSPC)?, file: number };
-            self.shared.epolls.control(member, control, self.stack.events_of(member.socket))?;
+            self.kernel.shared.epolls.control(member, control, self.kernel.net.events_of(member.socket))?;
             Ok(Action::Return(0))
         };
         let other = match member {

@@ -1,13 +1,10 @@
 //! Duplicating, configuring and closing descriptors.
 
-use std::fs::{self, Metadata};
-use std::ops::RangeBounds;
+use std::fs::Metadata;
 use std::rc::Rc;
 
-use super::{Action, Call, channels};
-use crate::host::ProcessIds as _;
-use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
+use super::{Action, Call, Syscall, channels};
+use crate::host::tracee::Errno;
 use crate::linux::kernel::interfaces;
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::table::commands::{
@@ -19,52 +16,37 @@ use crate::net::{DRAINED, State};
 use crate::shared::clock::SECOND_NS;
 use crate::sys::Descriptor;
 
-impl Stepper {
+impl Syscall<'_> {
     /// The open file behind one of the caller's descriptors.
     pub(super) fn file(&mut self, call: &Call, number: i32) -> Result<File, Errno> {
-        let emulated = self.descriptors.emulated(call.process, number).cloned();
+        let emulated = self.kernel.descriptors.emulated(call.process, number).cloned();
         emulated.map_or_else(|| self.descriptor(call, number).map(File::Kernel), Ok)
     }
 
     /// Duplicates one of the caller's descriptors.
     pub(crate) fn descriptor(&mut self, call: &Call, number: i32) -> Result<Descriptor, Errno> {
-        if let Some(file) = self.descriptors.fetched(call.process, number) {
+        if let Some(file) = self.kernel.descriptors.fetched(call.process, number) {
             return Ok(file.clone());
         }
-        let file = self.host.fetch(call, number).inspect_err(|&Errno(errno)| {
+        let file = self.kernel.interceptor.fetch(call, number).inspect_err(|&Errno(errno)| {
             if errno != libc::EBADF {
-                self.fail(format!("cannot access its files: {}", std::io::Error::from_raw_os_error(errno)));
+                self.kernel
+                    .fail(format!("cannot access its files: {}", std::io::Error::from_raw_os_error(errno)));
             }
         })?;
-        self.descriptors.add_fetched(call.process, number, file.clone());
+        self.kernel.descriptors.add_fetched(call.process, number, file.clone());
         Ok(file)
     }
 
-    /// Drops the duplicates of descriptors that a process closes.
-    pub(crate) fn forget_files(&mut self, process: Tracee, numbers: impl RangeBounds<u32>) {
-        self.storage.note_closing(self.ids.shown(process), &numbers);
-        self.descriptors.forget(process, numbers);
-        self.touch_files();
-        self.progress.changes += 1;
-    }
-
-    /// The descriptors of all processes.
-    pub(crate) fn open_files(&self) -> impl Iterator<Item = (Tracee, i32)> {
-        self.processes.tracees().flat_map(|process| {
-            let entries = fs::read_dir(process.proc_path("fd")).into_iter().flatten();
-            entries.filter_map(move |entry| Some((process, entry.ok()?.file_name().to_str()?.parse().ok()?)))
-        })
-    }
-
     pub(super) fn file_of(&mut self, call: &Call, fd: i32) -> Result<(Descriptor, Metadata), Errno> {
-        let file = self.descriptor(call, fd).inspect_err(|_| self.shared.charge_poll())?;
+        let file = self.descriptor(call, fd).inspect_err(|_| self.kernel.shared.charge_poll())?;
         let metadata = file.metadata().map_err(|_| Errno(libc::EIO))?;
         Ok((file, metadata))
     }
 
     /// With `SO_LINGER`, the last `close` of a socket waits until its data has been acknowledged.
     pub(super) fn close(&mut self, call: &Call, fd: i32) -> Action {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if let Some(socket) = self.socket_of(call, fd).filter(|socket| Rc::strong_count(socket) == 2)
             && let Some(seconds @ 1..) = socket.linger_seconds()
         {
@@ -76,40 +58,40 @@ impl Stepper {
     }
 
     pub(super) fn close_now(&mut self, call: &Call, fd: i32) -> Action {
-        self.descriptors.set(call.process, fd, None);
-        self.forget_files(call.process, fd as u32..=fd as u32);
+        self.kernel.descriptors.set(call.process, fd, None);
+        self.kernel.forget_files(call.process, fd as u32..=fd as u32);
         Action::Resume
     }
 
     pub(super) fn close_range(&mut self, call: &Call, first: u32, last: u32, flags: u32) -> Action {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if flags & libc::CLOSE_RANGE_CLOEXEC != 0 {
             return Action::Pass;
         }
         // An older kernel lacks the call.
-        if self.complete(call) == Some(0) {
-            self.descriptors.close(call.process, first..=last);
-            self.forget_files(call.process, first..=last);
+        if self.kernel.complete(call) == Some(0) {
+            self.kernel.descriptors.close(call.process, first..=last);
+            self.kernel.forget_files(call.process, first..=last);
         }
         Action::Resume
     }
 
     /// Handles `dup` and its variants. Some of them choose the `new` number.
     pub(super) fn duplicate_descriptor(&mut self, call: &Call, old: i32, new: Option<i32>) -> Action {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if let Some(new) = new {
-            self.forget_files(call.process, new as u32..=new as u32);
+            self.kernel.forget_files(call.process, new as u32..=new as u32);
         }
-        let file = self.descriptors.emulated(call.process, old).cloned();
+        let file = self.kernel.descriptors.emulated(call.process, old).cloned();
         let awaited = self.process_behind(old).ok();
         if (file.is_some()
             || awaited.is_some()
-            || new.is_some_and(|new| self.descriptors.emulated(call.process, new).is_some()))
-            && let Some(number @ 0..) = self.complete(call)
+            || new.is_some_and(|new| self.kernel.descriptors.emulated(call.process, new).is_some()))
+            && let Some(number @ 0..) = self.kernel.complete(call)
         {
-            self.descriptors.set(call.process, number as i32, file);
+            self.kernel.descriptors.set(call.process, number as i32, file);
             if let Some(id) = awaited {
-                self.descriptors.add_pidfd(call.process, number as i32, id);
+                self.kernel.descriptors.add_pidfd(call.process, number as i32, id);
             }
         }
         Action::Resume
@@ -128,7 +110,7 @@ impl Stepper {
             _ if commands::OF_LOCKS.contains(&command) => self.lock_range(call, fd, command, argument),
             (_, Some(channel)) => self.control_channel(call, fd, &channel, command, argument),
             (libc::F_SETFL, None) => {
-                self.shared.charge_file_call();
+                self.kernel.shared.charge_file_call();
                 let Some(socket) = self.socket_of(call, fd) else { return Ok(Action::Pass) };
                 let flags = argument as i32;
                 if flags & libc::O_ASYNC != 0 {
@@ -138,7 +120,7 @@ impl Stepper {
                 Ok(Action::Pass)
             }
             _ if commands::OF_CHANNELS.contains(&command) => {
-                self.shared.charge_file_call();
+                self.kernel.shared.charge_file_call();
                 Ok(Action::Pass)
             }
             _ => self.control_owner(call, command, argument),
@@ -153,12 +135,12 @@ impl Stepper {
         request: i32,
         address: u64,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if let Some(end) = self.terminal_of(call, fd) {
             return self.control_terminal(call, &end, request, address);
         }
         if interfaces::REQUESTS.contains(&request) {
-            return interfaces::answer_request(&self.interfaces, call.tracee, request, address)
+            return interfaces::answer_request(&self.kernel.interfaces, call.tracee, request, address)
                 .map(|()| Action::Return(0));
         }
         if !commands::REQUESTS.contains(&request) {

@@ -3,24 +3,23 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use super::transfers::{Data, Transfer};
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::Notice;
 use crate::files::Ino;
 use crate::files::inode::{Kind, READ};
 use crate::files::names::Entry;
 use crate::host::tracee::Errno;
 use crate::host::view::Resolved;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::File;
 use crate::sys::Descriptor;
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn create_watcher(&mut self, call: &Call, flags: i32) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if flags & !(libc::IN_CLOEXEC | libc::IN_NONBLOCK) != 0 {
             return Err(Errno::INVAL);
         }
-        let pipe = self.storage.files.table().create_watcher(&self.host.caller)?;
+        let pipe = self.kernel.storage.files.table().create_watcher(&self.kernel.interceptor.caller)?;
         self.open_instead(call, &pipe, flags).map(Action::Return)
     }
 
@@ -32,12 +31,12 @@ impl Stepper {
         mask: u32,
     ) -> Result<i64, Errno> {
         let watcher = self.watcher(call, number)?;
-        let mut table = self.storage.files.table();
+        let mut table = self.kernel.storage.files.table();
         let inode = table.existing(entry)?;
         if mask & libc::IN_ONLYDIR != 0 && table.kind(inode) != Kind::Folder {
             return Err(Errno::NOTDIR);
         }
-        table.check_access(&self.host.caller, inode, READ)?;
+        table.check_access(&self.kernel.interceptor.caller, inode, READ)?;
         table.add_watch(watcher, inode, mask).map(i64::from)
     }
 
@@ -50,17 +49,18 @@ impl Stepper {
     ) -> Result<i64, Errno> {
         let (watcher, metadata) = (self.watcher(call, number)?, file.real.symlink_metadata()?);
         if file.is_writable && !["/dev", "/proc"].iter().any(|folder| file.shown.starts_with(folder)) {
-            self.notice(Notice::Refused(format!("watches {} outside its own folders", file.shown.display())));
+            self.kernel
+                .notice(Notice::Refused(format!("watches {} outside its own folders", file.shown.display())));
         }
         // No inode of the table has such a number.
         let target = Ino(1 << 63 | metadata.dev().rotate_left(32) ^ metadata.ino());
-        self.storage.files.table().add_watch(watcher, target, mask).map(i64::from)
+        self.kernel.storage.files.table().add_watch(watcher, target, mask).map(i64::from)
     }
 
     pub(super) fn remove_watch(&mut self, call: &Call, number: i32, watch: i32) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let watcher = self.watcher(call, number)?;
-        self.storage.files.table().remove_watch(watcher, watch).map(|()| Action::Return(0))
+        self.kernel.storage.files.table().remove_watch(watcher, watch).map(|()| Action::Return(0))
     }
 
     pub(super) fn read_events(
@@ -69,9 +69,9 @@ impl Stepper {
         file: Descriptor,
         watcher: Ino,
     ) -> Result<Action, Errno> {
-        self.shared.charge_poll();
+        self.kernel.shared.charge_poll();
         let &(buffer, capacity) = transfer.buffers()?.first().ok_or(Errno::INVAL)?;
-        let events = self.storage.files.table().read_events(watcher, capacity as usize);
+        let events = self.kernel.storage.files.table().read_events(watcher, capacity as usize);
         if events == Err(Errno::AGAIN) {
             let may_wait = file.is_blocking();
             return self.retry_when(transfer.call, File::Kernel(file), libc::POLLIN, may_wait);
@@ -83,7 +83,7 @@ impl Stepper {
     /// Reports a read that the kernel is about to run, unless it will fail or return nothing. Linux does
     /// report a `readv` that returns nothing.
     pub(super) fn notify_read(&self, transfer: &Transfer<'_>, inode: Ino) {
-        let mut table = self.storage.files.table();
+        let mut table = self.kernel.storage.files.table();
         if !table.has_watchers() || table.kind(inode) == Kind::Folder {
             return;
         }
@@ -108,16 +108,17 @@ impl Stepper {
 
     /// Reports that `sendfile` or one of its relatives takes bytes from a file.
     pub(super) fn notify_copied(&self, source: &Descriptor) {
-        let has_watchers = self.storage.files.table().has_watchers();
-        if has_watchers && let Some(inode) = self.inode_of(source) {
-            self.storage.files.table().notify(inode, libc::IN_ACCESS);
+        let has_watchers = self.kernel.storage.files.table().has_watchers();
+        if has_watchers && let Some(inode) = self.kernel.inode_of(source) {
+            self.kernel.storage.files.table().notify(inode, libc::IN_ACCESS);
         }
     }
 
     /// Handles `FIONREAD`, which the kernel answers for all its own files.
     pub(super) fn count_event_bytes(&self, call: &Call, fd: i32, address: u64) -> Result<Action, Errno> {
-        let watcher = self.inode_at(call.tracee, fd);
-        let Some(count) = watcher.and_then(|it| self.storage.files.table().unread_event_bytes(it)) else {
+        let watcher = self.kernel.inode_at(call.tracee, fd);
+        let Some(count) = watcher.and_then(|it| self.kernel.storage.files.table().unread_event_bytes(it))
+        else {
             return Ok(Action::Pass);
         };
         call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
@@ -125,6 +126,6 @@ impl Stepper {
 
     fn watcher(&self, call: &Call, number: i32) -> Result<Ino, Errno> {
         call.tracee.inode(number).ok_or(Errno(libc::EBADF))?;
-        self.inode_at(call.tracee, number).ok_or(Errno::INVAL)
+        self.kernel.inode_at(call.tracee, number).ok_or(Errno::INVAL)
     }
 }

@@ -5,11 +5,10 @@ use std::io::{Seek as _, SeekFrom};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
-use super::{Action, Call, proc};
+use super::{Action, Call, Syscall, proc};
 use crate::files::names::Listed;
 use crate::host::procfs;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 
 /// The layout of an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,7 +19,7 @@ pub(super) enum Dirent {
     New,
 }
 
-impl Stepper {
+impl Syscall<'_> {
     /// The position is that of the kernel's descriptor, so `lseek`, `dup` and snapshots need no help.
     pub(super) fn list_folder(
         &mut self,
@@ -30,8 +29,8 @@ impl Stepper {
         capacity: u32,
         format: Dirent,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let folder = self.host.target_of(call, fd, &self.ids)?.file;
+        self.kernel.shared.charge_file_call();
+        let folder = self.kernel.interceptor.target_of(call, fd, &self.kernel.ids)?.file;
         let inode = folder.entry.and_then(|entry| entry.inode);
         let generated = self.proc_entries(&folder.real).or_else(|| self.terminal_entries(&folder.shown));
         if inode.is_none() && generated.is_none() {
@@ -40,8 +39,8 @@ impl Stepper {
         let file = self.descriptor(call, fd)?;
         let position = (&*file.file).stream_position()?;
         let (bytes, next) = if let Some(inode) = inode {
-            let mut table = self.storage.files.table();
-            table.note_access(inode, self.host.caller.now_ns);
+            let mut table = self.kernel.storage.files.table();
+            table.note_access(inode, self.kernel.interceptor.caller.now_ns);
             table.notify(inode, libc::IN_ACCESS);
             encode(format, capacity, table.list(inode, position)?)?
         } else {
@@ -61,7 +60,8 @@ impl Stepper {
         if shown != Path::new("/dev/pts") {
             return None;
         }
-        let slaves = self.terminals.numbers().into_iter().map(|it| (3 + u64::from(it), it.to_string()));
+        let slaves =
+            self.kernel.terminals.numbers().into_iter().map(|it| (3 + u64::from(it), it.to_string()));
         let names = (0..).zip([".", "..", "ptmx"].map(str::to_owned)).chain(slaves);
         let entries = names.map(|(position, name)| Listed {
             position,
@@ -76,17 +76,23 @@ impl Stepper {
     fn proc_entries(&self, real: &Path) -> Option<Vec<Listed>> {
         let parts: Vec<&str> = real.strip_prefix("/proc").ok()?.iter().filter_map(|it| it.to_str()).collect();
         let mut ids: Vec<i32> = match parts[..] {
-            [] => self.processes.ids().chain(self.processes.zombies().map(|it| it.id)).chain([1]).collect(),
+            [] => self
+                .kernel
+                .processes
+                .ids()
+                .chain(self.kernel.processes.zombies().map(|it| it.id))
+                .chain([1])
+                .collect(),
             [owner, "task"] => {
                 let owner = Tracee(owner.parse().ok()?);
-                self.tasks.values().filter(|task| task.tracee == owner).map(|task| task.id).collect()
+                self.kernel.tasks.values().filter(|task| task.tracee == owner).map(|task| task.id).collect()
             }
             [owner] | [owner, "task", _] if owner.parse::<i32>().is_ok() => Vec::new(),
             _ => return None,
         };
         ids.sort_unstable();
         ids.dedup();
-        let shown = procfs::with_shown_ids(real.to_owned(), &self.ids);
+        let shown = procfs::with_shown_ids(real.to_owned(), &self.kernel.ids);
         let listed = |position, name: std::ffi::OsString, kind| Listed {
             position,
             inode: proc::generated_inode(&shown.join(&name)),

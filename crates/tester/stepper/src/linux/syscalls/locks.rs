@@ -2,13 +2,12 @@
 
 use libc::{F_GETLK, F_OFD_GETLK, F_OFD_SETLK, F_OFD_SETLKW, F_SETLK, F_SETLKW, c_int};
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::storage::FileUse;
 use crate::linux::kernel::threads::Until;
 
-impl Stepper {
+impl Syscall<'_> {
     /// Handles `flock`.
     pub(super) fn lock_file(&mut self, call: &Call, fd: c_int, operation: c_int) -> Result<Action, Errno> {
         self.prepare_lock(call, fd)?;
@@ -32,7 +31,8 @@ impl Stepper {
             F_OFD_SETLKW => self.try_lock(call, F_OFD_SETLK),
             F_SETLK | F_OFD_SETLK => Ok(self.pass_lock()),
             F_GETLK | F_OFD_GETLK => {
-                if self.complete(call) == Some(0) && call.tracee.read(address, 2)? != [libc::F_UNLCK as u8, 0]
+                if self.kernel.complete(call) == Some(0)
+                    && call.tracee.read(address, 2)? != [libc::F_UNLCK as u8, 0]
                 {
                     self.translate_stored_id(call, address + std::mem::offset_of!(libc::flock, l_pid) as u64);
                 }
@@ -43,28 +43,29 @@ impl Stepper {
     }
 
     fn prepare_lock(&mut self, call: &Call, fd: c_int) -> Result<(), Errno> {
-        self.shared.charge_poll();
-        self.on_descriptor_use(fd, FileUse::Lock)?;
-        self.unshare(call, fd).map(drop)
+        self.kernel.shared.charge_poll();
+        self.kernel.on_descriptor_use(fd, FileUse::Lock)?;
+        self.kernel.unshare(call, fd).map(drop)
     }
 
     /// Lets the kernel run a call that never waits.
     fn pass_lock(&mut self) -> Action {
-        self.progress.changes += 1;
-        self.shared.note_progress();
+        self.kernel.progress.changes += 1;
+        self.kernel.shared.note_progress();
         Action::Pass
     }
 
     /// The kernel keeps the locks. A call that would wait is tried with a `command` that does not, and again
     /// after each change on this host. It is also tried from time to time, in case hosts share the file.
     fn try_lock(&mut self, call: &Call, command: c_int) -> Result<Action, Errno> {
-        match self.host.attempt(call, call.arguments_with(1, command as u64)) {
-            Err(Errno::AGAIN | Errno::ACCES) => {
-                Ok(call.wait(Until::Lock(self.progress.changes), Some(self.shared.clock.now() + RETRY_NS)))
-            }
+        match self.kernel.interceptor.attempt(call, call.arguments_with(1, command as u64)) {
+            Err(Errno::AGAIN | Errno::ACCES) => Ok(call.wait(
+                Until::Lock(self.kernel.progress.changes),
+                Some(self.kernel.shared.clock.now() + RETRY_NS),
+            )),
             result => {
-                self.progress.changes += 1;
-                self.shared.note_progress();
+                self.kernel.progress.changes += 1;
+                self.kernel.shared.note_progress();
                 result.map(|_| Action::Return(0))
             }
         }

@@ -7,12 +7,11 @@ use libc::{MSG_DONTWAIT, MSG_ERRQUEUE, MSG_PEEK, MSG_TRUNC, MSG_WAITALL, POLLIN,
 
 use super::control::Control;
 use super::transfers::{Data, Transfer, gather_from, total, vector};
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::ProcessIds as _;
 use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::interfaces;
 use crate::linux::kernel::open_files::Socket;
@@ -28,7 +27,7 @@ pub(super) struct Message {
     pub(super) header: Option<u64>,
 }
 
-impl Stepper {
+impl Syscall<'_> {
     /// Continues a call whose wait on a socket is over. It has transferred `done` bytes so far.
     pub(super) fn end_socket_wait(
         &mut self,
@@ -63,7 +62,7 @@ impl Stepper {
         socket: Rc<Socket>,
         mut done: usize,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         self.check_flags(transfer)?;
         let may_wait = may_wait(transfer, &socket);
         if transfer.is_batch() {
@@ -100,12 +99,12 @@ impl Stepper {
         socket: Rc<Socket>,
         mut done: usize,
     ) -> Result<Action, Errno> {
-        self.check_flags(transfer).inspect_err(|_| self.shared.charge_poll())?;
+        self.check_flags(transfer).inspect_err(|_| self.kernel.shared.charge_poll())?;
         let may_wait = may_wait(transfer, &socket);
         let message = Message::of(transfer, 0)?;
         let capacity = total(&message.buffers);
         if capacity == 0 && !transfer.needs_socket {
-            self.shared.charge_poll();
+            self.kernel.shared.charge_poll();
             return Ok(Action::Return(0));
         }
         let wants_all = may_wait && socket.protocol == Protocol::Tcp && transfer.has_flag(MSG_WAITALL);
@@ -134,21 +133,21 @@ impl Stepper {
         };
         match result {
             Ok(Action::Return(count @ 1..)) => {
-                self.shared.charge_transfer(count as usize);
+                self.kernel.shared.charge_transfer(count as usize);
                 done += count as usize;
                 if !wants_all || done >= capacity || transfer.has_flag(MSG_PEEK) || transfer.is_batch() {
                     return Ok(Action::Return(done as i64));
                 }
             }
-            Err(Errno::AGAIN) if may_wait && is_open => self.shared.clock.spend(TICK_NS),
+            Err(Errno::AGAIN) if may_wait && is_open => self.kernel.shared.clock.spend(TICK_NS),
             // A UDP socket that has been shut down.
             Err(Errno::AGAIN) if may_wait => {
-                self.shared.charge_poll();
+                self.kernel.shared.charge_poll();
                 return Ok(Action::Return(0));
             }
             // A loop that keeps reading nothing is polling, even if it reads the end of a closed connection.
             result => {
-                self.shared.charge_poll();
+                self.kernel.shared.charge_poll();
                 return result;
             }
         }
@@ -181,9 +180,11 @@ impl Stepper {
         let length_max = if is_stream { socket.status().room_bytes } else { u16::MAX.into() } + 1;
         let bytes = gather_from(transfer.call.tracee, &message.buffers, done, length_max)?;
         if socket.family == libc::AF_NETLINK {
-            for reply in
-                interfaces::answer_netlink(&self.interfaces, &bytes, self.ids.shown(transfer.call.process))
-            {
+            for reply in interfaces::answer_netlink(
+                &self.kernel.interfaces,
+                &bytes,
+                self.kernel.ids.shown(transfer.call.process),
+            ) {
                 socket.network().push(socket.id, reply);
             }
             return Ok(bytes.len());
@@ -281,7 +282,7 @@ impl Stepper {
     }
 
     fn note_send_error(&mut self, call: &Call, fd: i32, flags: i32, errno: Errno) {
-        self.shared.charge_poll();
+        self.kernel.shared.charge_poll();
         let is_stream = self.socket_of(call, fd).is_none_or(|socket| socket.protocol == Protocol::Tcp);
         if errno == Errno::PIPE && is_stream && flags & libc::MSG_NOSIGNAL == 0 {
             self.raise_sigpipe();
@@ -289,11 +290,11 @@ impl Stepper {
     }
 
     pub(super) fn raise_sigpipe(&mut self) {
-        let id = self.task().process;
-        self.post(
+        let id = self.kernel.task().process;
+        self.kernel.post(
             id,
-            Some(self.current),
-            Info::of_process(libc::SIGPIPE, libc::SI_USER, (id, self.process().user), 0),
+            Some(self.kernel.current),
+            Info::of_process(libc::SIGPIPE, libc::SI_USER, (id, self.kernel.process().user), 0),
         );
     }
 }

@@ -4,32 +4,32 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use super::requests::{self, Request};
-use super::{Action, Call, proc, status};
+use super::{Action, Call, Syscall, proc, status};
 use crate::channels::Name;
 use crate::files::attributes::DISK_DEVICE;
 use crate::files::inode::{Kind, WRITE};
 use crate::files::names::Entry;
 use crate::host::paths::{self, Target};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::table::{self, Flag};
 use crate::{DiskUse, sys};
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn name_call(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let (request, flags) = requests::decode(call)?;
         if paths::changes_files(call.number())
             && let Some(stall) = self.stall_before_change(|_| describe_change(call, &request))
         {
-            self.storage.activity.is_replacing_file |=
+            self.kernel.storage.activity.is_replacing_file |=
                 matches!(request, Request::Rename(_) | Request::Unlink);
             return Ok(stall);
         }
-        if let (Request::Access(_), Some(own)) = (&request, &self.tasks[&self.current].credentials)
+        if let (Request::Access(_), Some(own)) =
+            (&request, &self.kernel.tasks[&self.kernel.current].credentials)
             && flags & libc::AT_EACCESS == 0
         {
-            own.apply_real_ids_to(&mut self.host.caller);
+            own.apply_real_ids_to(&mut self.kernel.interceptor.caller);
         }
         let targets = self.targets(call)?;
         if targets.iter().all(|target| target.file.entry.is_none()) || matches!(request, Request::Use) {
@@ -48,16 +48,16 @@ impl Stepper {
             return Err(Errno(libc::EXDEV));
         };
         let result = self.in_table(call, request, entry, other)?;
-        self.replace_superseded(Some(call));
+        self.kernel.replace_superseded(Some(call));
         Ok(Action::Return(result))
     }
 
     /// The files that a call names.
     pub(super) fn targets(&self, call: &Call) -> Result<Vec<Target>, Errno> {
         if table::row(call.number()).has(Flag::OnDescriptor) {
-            return Ok(vec![self.host.target_of(call, call.fd(), &self.ids)?]);
+            return Ok(vec![self.kernel.interceptor.target_of(call, call.fd(), &self.kernel.ids)?]);
         }
-        let targets = self.host.targets(call, self)?;
+        let targets = self.kernel.interceptor.targets(call, &self.kernel.process_view())?;
         if targets.iter().any(|target| proc::is_hidden(&target.file.shown)) {
             Err(Errno::NOENT)
         } else {
@@ -67,8 +67,12 @@ impl Stepper {
 
     /// Lets the kernel run a call with its real paths.
     pub(super) fn pass_with(&mut self, call: &Call, targets: Vec<Target>) -> Result<Action, Errno> {
-        self.on_path_use(call, &targets)?;
-        Ok(self.host.enter_with(call, targets, &self.ids)?.map_or(Action::Resume, Action::Return))
+        self.kernel.on_path_use(call, &targets)?;
+        Ok(self
+            .kernel
+            .interceptor
+            .enter_with(call, targets, &self.kernel.ids)?
+            .map_or(Action::Resume, Action::Return))
     }
 
     /// `other` is the second file of a link or a rename.
@@ -82,7 +86,7 @@ impl Stepper {
         if let Request::Watch(number, mask) = request {
             return self.watch_in_table(call, number, entry, mask);
         }
-        let (mut table, caller) = (self.storage.files.table(), &self.host.caller);
+        let (mut table, caller) = (self.kernel.storage.files.table(), &self.kernel.interceptor.caller);
         let inode = table.existing(entry);
         match request {
             Request::Status { buffer, is_extended } => {
@@ -91,7 +95,7 @@ impl Stepper {
             Request::DiskStatus(buffer) => {
                 let is_disk = table.device(inode?) == DISK_DEVICE;
                 let kind = if is_disk { libc::EXT4_SUPER_MAGIC } else { libc::TMPFS_MAGIC };
-                status::write_disk(call.tracee, buffer, kind as u64, is_disk && self.storage.is_full)?;
+                status::write_disk(call.tracee, buffer, kind as u64, is_disk && self.kernel.storage.is_full)?;
             }
             Request::Access(wanted) => table.check_access(caller, inode?, wanted)?,
             Request::ReadLink(buffer, capacity) => {
@@ -142,7 +146,7 @@ impl Stepper {
     ) -> Result<Action, Errno> {
         if let Some(result) = self.describe_terminal(call, request, flags, &targets[0]) {
             return result.map(Action::Return);
-        } else if self.has_root()
+        } else if self.kernel.has_root()
             && let Some(result) = self.answer_in_container(call, request, flags, &targets[0])?
         {
             return Ok(Action::Return(result));
@@ -178,19 +182,19 @@ impl Stepper {
         let new_pipe = matches!(request, Request::Create(Kind::Pipe, _)).then(|| file.real.clone());
         let action = self.pass_with(call, targets)?;
         if let Request::DiskStatus(buffer) = *request {
-            let result = self.complete(call);
-            self.host.finish(call.tracee);
+            let result = self.kernel.complete(call);
+            self.kernel.interceptor.finish(call.tracee);
             if result == Some(0) {
                 let [kind] = call.tracee.read_words(buffer)?;
-                status::write_disk(call.tracee, buffer, kind, self.storage.is_full)?;
+                status::write_disk(call.tracee, buffer, kind, self.kernel.storage.is_full)?;
             }
         } else if let (Some(real), Action::Resume) = (new_pipe, &action) {
-            let result = self.complete(call);
-            self.host.finish(call.tracee);
+            let result = self.kernel.complete(call);
+            self.kernel.interceptor.finish(call.tracee);
             if result == Some(0)
                 && let Ok(metadata) = real.metadata()
             {
-                self.stack.channels().note_created(Name::on_machine(&metadata));
+                self.kernel.net.channels().note_created(Name::on_machine(&metadata));
             }
         } else if matches!(request, Request::Use) {
             // A process that another thread is starting may still have a new copy open for writing, which

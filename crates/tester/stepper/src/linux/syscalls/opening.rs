@@ -5,21 +5,20 @@ use std::path::Path;
 
 use libc::{O_ACCMODE, O_PATH, O_RDONLY};
 
-use super::{Action, Call, proc};
+use super::{Action, Call, Syscall, proc};
 use crate::Notice;
 use crate::channels::Name;
 use crate::files::inode::Kind;
 use crate::files::names::Entry;
 use crate::host::paths::Target;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::arch::libc;
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn open(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let targets = self.targets(call)?;
-        if let Some(adapter) = self.on_open(&targets[0].name)? {
+        if let Some(adapter) = self.kernel.on_open(&targets[0].name)? {
             return self.open_instead(call, &adapter, O_RDONLY | libc::O_CLOEXEC).map(Action::Return);
         }
         match &targets[0].file.entry {
@@ -31,9 +30,9 @@ impl Stepper {
 
     /// Makes the caller open an existing real file, and returns the descriptor.
     pub(super) fn open_instead(&mut self, call: &Call, real: &Path, flags: i32) -> Result<i64, Errno> {
-        let arguments = self.host.opening(call, real, flags)?;
+        let arguments = self.kernel.interceptor.opening(call, real, flags)?;
         call.replace(libc::SYS_openat, arguments);
-        match self.complete(call).ok_or(Errno(libc::ESRCH))? {
+        match self.kernel.complete(call).ok_or(Errno(libc::ESRCH))? {
             number @ 0.. => Ok(number),
             error => Err(Errno(-error as i32)),
         }
@@ -41,19 +40,23 @@ impl Stepper {
 
     fn open_in_table(&mut self, call: &Call, entry: &Entry) -> Result<Action, Errno> {
         let (flags, mode) = flags_and_mode(call);
-        let opening = self.storage.files.table().open(&self.host.caller, entry, flags, mode)?;
-        self.replace_superseded(Some(call));
+        let opening =
+            self.kernel.storage.files.table().open(&self.kernel.interceptor.caller, entry, flags, mode)?;
+        self.kernel.replace_superseded(Some(call));
         // The kernel protects only the loader of a container's program.
-        if self.has_root() && flags & O_ACCMODE != O_RDONLY && self.processes.is_running(opening.inode) {
+        if self.kernel.has_root()
+            && flags & O_ACCMODE != O_RDONLY
+            && self.kernel.processes.is_running(opening.inode)
+        {
             return Err(Errno(libc::ETXTBSY));
         }
-        let is_pipe = self.storage.files.table().kind(opening.inode) == Kind::Pipe;
+        let is_pipe = self.kernel.storage.files.table().kind(opening.inode) == Kind::Pipe;
         let action = if is_pipe && flags & O_PATH == 0 {
             self.open_fifo(call, Name::Own(opening.inode.0), &opening.real, opening.real_flags)?
         } else {
             Action::Return(self.open_instead(call, &opening.real, opening.real_flags)?)
         };
-        self.storage.files.table().finish_opening(&self.host.caller, &opening)?;
+        self.kernel.storage.files.table().finish_opening(&self.kernel.interceptor.caller, &opening)?;
         Ok(action)
     }
 
@@ -65,18 +68,19 @@ impl Stepper {
             return self.open_terminal(call, self.controlling_terminal()?, flags);
         } else if let Some(device) = self.terminal_at(call, file) {
             return self.open_terminal(call, device, flags);
-        } else if self.has_root() {
+        } else if self.kernel.has_root() {
             self.admit_in_container(call, &targets[0], flags)?;
         }
         if let Some(text) = self.generated_file(path) {
-            let copy = self.private.generate(&self.without_self(path), &text)?;
+            let copy = self.kernel.private.generate(&self.without_self(path), &text)?;
             return self.open_instead(call, &copy, flags).map(Action::Return);
         }
         let is_under = |folders: &[&str]| folders.iter().any(|folder| path.starts_with(folder));
-        if flags & O_ACCMODE != O_RDONLY && !self.is_server && !is_under(&["/dev", "/proc"]) {
-            self.notice(Notice::Leak(format!("writes {} outside its working directory", path.display())));
+        if flags & O_ACCMODE != O_RDONLY && !self.kernel.is_server && !is_under(&["/dev", "/proc"]) {
+            self.kernel
+                .notice(Notice::Leak(format!("writes {} outside its working directory", path.display())));
         } else if proc::is_volatile(path) {
-            self.notice(Notice::Leak(format!("reads {}", path.display())));
+            self.kernel.notice(Notice::Leak(format!("reads {}", path.display())));
         }
         // Most files are opened in these folders, which have no named pipes.
         if !is_under(&["/usr", "/lib", "/etc", "/proc", "/sys"])
@@ -85,8 +89,9 @@ impl Stepper {
             && let Some(pipe) = file.real.symlink_metadata().ok().filter(|it| it.file_type().is_fifo())
         {
             let name = Name::on_machine(&pipe);
-            if self.stack.channels().is_foreign(&name) {
-                self.notice(Notice::Refused(format!("opens the machine's named pipe {}", path.display())));
+            if self.kernel.net.channels().is_foreign(&name) {
+                self.kernel
+                    .notice(Notice::Refused(format!("opens the machine's named pipe {}", path.display())));
             }
             return self.open_fifo(call, name, &file.real, flags);
         }

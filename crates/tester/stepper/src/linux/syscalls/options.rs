@@ -13,10 +13,9 @@ use ovid_sorted::SortedSet;
 
 use super::control::{TIMESTAMPS, UDP_CORK};
 use super::refused_options::{FILTERS, PRIVILEGED};
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::Notice;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::Socket;
 use crate::net::{self, Protocol, Setting, State};
 use crate::shared::clock::Layout;
@@ -91,7 +90,7 @@ impl Socket {
     }
 }
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn set_option(
         &mut self,
         call: &Call,
@@ -101,7 +100,7 @@ impl Stepper {
         address: u64,
         length: u32,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if let Some(socket) = self.socket_of(call, fd) {
             let value = call.tracee.read(address, length.min(OPTION_BYTES_MAX) as usize)?;
             return self.set_network_option(&socket, (level, name), &value);
@@ -129,7 +128,7 @@ impl Stepper {
             (SOL_SOCKET, _) if FILTERS.contains(&name) => {
                 return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
             }
-            _ if self.has_root() && PRIVILEGED.contains(&key) => return Err(Errno::PERM),
+            _ if self.kernel.has_root() && PRIVILEGED.contains(&key) => return Err(Errno::PERM),
             _ => socket.check_option(key, value)?,
         }
         let first = number(value, 0);
@@ -166,7 +165,7 @@ impl Stepper {
                 if socket.family != libc::AF_NETLINK
                     && let Some(name) = ignored::name_if_ignored(socket.protocol, key, value)
                 {
-                    self.notice(Notice::Ignored(format!("sets the socket option {name}")));
+                    self.kernel.notice(Notice::Ignored(format!("sets the socket option {name}")));
                 }
                 return Ok(Action::Return(0));
             }
@@ -185,7 +184,7 @@ impl Stepper {
         address: u64,
         length: u64,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let key = (level, name);
         let Some(socket) = self.socket_of(call, fd) else {
             return self

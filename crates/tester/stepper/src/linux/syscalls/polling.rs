@@ -2,9 +2,8 @@
 
 use libc::{POLLERR, POLLHUP, POLLIN, POLLNVAL, POLLOUT, POLLPRI};
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::threads::{Interest, Until, Wait, Wake, events_of};
@@ -48,10 +47,10 @@ enum Mask {
     Behind(u64),
 }
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn poll(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_call();
-        self.process_mut().needs_io_uring = false;
+        self.kernel.shared.charge_call();
+        self.kernel.process_mut().needs_io_uring = false;
         let poll = Poll::of(call);
         let timeout_ns = poll.timeout_ns()?;
         let mut action = self.poll_until(&poll, None)?;
@@ -72,15 +71,15 @@ impl Stepper {
                 Ok(file) => interests.push(Interest { file, events }),
                 Err(_) if matches!(poll.watched, Watched::Entries { .. }) => closed.push(place),
                 Err(errno) => {
-                    self.shared.charge_poll();
+                    self.kernel.shared.charge_poll();
                     return Err(errno);
                 }
             }
         }
         let count = if let Watched::Epoll { set, address, count_max } = poll.watched {
-            self.progress.latest_epoll = set;
+            self.kernel.progress.latest_epoll = set;
             // Taking events changes nothing but the set, on which other threads may wait.
-            self.progress.are_files_stale = true;
+            self.kernel.progress.are_files_stale = true;
             store_epoll_events(call, &interests[0].file, address, count_max)?
         } else {
             let mut found = events_of(&interests, call.process);
@@ -91,7 +90,7 @@ impl Stepper {
             if found.iter().any(|&events| events != 0) { poll.store_events(&found)? } else { 0 }
         };
         if count > 0 {
-            self.shared.charge_ready_poll();
+            self.kernel.shared.charge_ready_poll();
             self.store_remaining_time(poll, deadline_ns);
             return Ok(Action::Return(count as i64));
         }
@@ -109,7 +108,7 @@ impl Stepper {
         let poll = &Poll::of(call);
         // The descriptors are looked up again, because another thread may have closed one.
         if wake == Wake::Ready {
-            self.shared.clock.spend(TICK_NS);
+            self.kernel.shared.clock.spend(TICK_NS);
             return self.poll_until(poll, deadline_ns);
         }
         self.store_remaining_time(poll, deadline_ns);
@@ -127,7 +126,7 @@ impl Stepper {
         if let (Timeout::Updated(address, layout), Some(deadline_ns)) = (poll.timeout, deadline_ns)
             && let Ok(Some(timeout_ns)) = poll.timeout_ns()
         {
-            let remaining_ns = deadline_ns.saturating_sub(self.shared.clock.now()).min(timeout_ns);
+            let remaining_ns = deadline_ns.saturating_sub(self.kernel.shared.clock.now()).min(timeout_ns);
             let _ = poll.call.tracee.write_words(address, &layout.encode(remaining_ns));
         }
     }

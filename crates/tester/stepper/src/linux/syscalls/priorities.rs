@@ -6,9 +6,8 @@
 )]
 use libc::*;
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::priorities::Priorities;
 use crate::linux::kernel::threads::Task;
 use crate::shared::clock::Layout;
@@ -31,7 +30,7 @@ pub(super) enum Priority {
     Slice { address: u64 },
 }
 
-impl Stepper {
+impl Syscall<'_> {
     /// These calls number the kinds of targets from 1.
     pub(super) fn access_io_priority(
         &mut self,
@@ -51,7 +50,7 @@ impl Stepper {
         priority: Priority,
     ) -> Result<Action, Errno> {
         if id < 0 {
-            self.shared.charge_file_call();
+            self.kernel.shared.charge_file_call();
             return Err(Errno::INVAL);
         }
         self.access_priority(call, PRIO_PROCESS, id, priority)
@@ -65,25 +64,28 @@ impl Stepper {
         id: c_int,
         priority: Priority,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if kind > PRIO_USER {
             return Err(Errno::INVAL);
         }
-        let caller = &self.host.caller;
-        let own_id = self.task().id;
-        let own_group = self.process().relations().group;
+        let caller = &self.kernel.interceptor.caller;
+        let own_id = self.kernel.task().id;
+        let own_group = self.kernel.process().relations().group;
         let is_selected = |task: &&mut Task| match kind {
             PRIO_PROCESS => task.id == if id == 0 { own_id } else { id },
             PRIO_PGRP => {
-                self.processes[&task.process].relations().group == if id == 0 { own_group } else { id }
+                self.kernel.processes[&task.process].relations().group == if id == 0 { own_group } else { id }
             }
             _ => id == 0 || id as u32 == caller.user,
         };
         let mut targets: Vec<_> =
-            self.tasks.values_mut().filter(is_selected).map(|it| &mut it.priorities).collect();
+            self.kernel.tasks.values_mut().filter(is_selected).map(|it| &mut it.priorities).collect();
         // Init and zombies exist, but have no threads.
         let mut unused = Priorities::DEFAULT;
-        if targets.is_empty() && kind == PRIO_PROCESS && (id == 1 || self.processes.relations(id).is_ok()) {
+        if targets.is_empty()
+            && kind == PRIO_PROCESS
+            && (id == 1 || self.kernel.processes.relations(id).is_ok())
+        {
             targets.push(&mut unused);
         }
         // Of several threads, the one with the highest priority is reported.

@@ -11,17 +11,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::Call;
-use super::machine::JIFFY_NS;
+use super::{Call, Syscall};
 use crate::files::attributes::{MEMORY_DEVICE, Status};
 use crate::files::inode::{Attributes, Caller, Kind};
 use crate::host::procfs::Procfs;
 use crate::host::tracee::Tracee;
 use crate::host::view::{Resolved, bytes};
-use crate::linux::Stepper;
 use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::interfaces::Interface;
 use crate::linux::kernel::priorities::Priorities;
+use crate::linux::kernel::process_view::JIFFY_NS;
 use crate::linux::kernel::processes::Relations;
 use crate::linux::kernel::setup::{MOUNT_INFO, MOUNTS};
 use crate::linux::kernel::signals::{Handler, bit};
@@ -32,33 +31,39 @@ use crate::net::{Protocol, SocketId};
 use crate::shared::clock::{BOOT_NS, SECOND_NS};
 use crate::{EPOCH_NS, FixedHasher};
 
-impl Stepper {
+impl Syscall<'_> {
     /// The contents of a file in /proc that would differ between runs, if the stepper has a substitute.
     pub(super) fn generated_file(&mut self, path: &Path) -> Option<String> {
         let parts: Vec<&str> = path.strip_prefix("/proc").ok()?.to_str()?.split('/').collect();
         let (id, rest) = match parts[..] {
             ["sys", "kernel", "random", "uuid"] => {
-                return Some(uuid([(); 2].map(|()| self.entropy.number())));
+                return Some(uuid([(); 2].map(|()| self.kernel.entropy.number())));
             }
             ["sys", "kernel", "random", "boot_id"] => return Some(uuid([1, 1])),
             ["uptime"] => {
-                return Some(format!("{0}.00 {0}.00\n", (BOOT_NS + self.shared.clock.now()) / SECOND_NS));
+                return Some(format!(
+                    "{0}.00 {0}.00\n",
+                    (BOOT_NS + self.kernel.shared.clock.now()) / SECOND_NS
+                ));
             }
-            ["sys", "kernel", "hostname"] => return self.host.name.as_ref().map(|name| format!("{name}\n")),
-            ["sys", "kernel", "cap_last_cap"] if self.has_root() => {
+            ["sys", "kernel", "hostname"] => {
+                return self.kernel.interceptor.name.as_ref().map(|name| format!("{name}\n"));
+            }
+            ["sys", "kernel", "cap_last_cap"] if self.kernel.has_root() => {
                 return Some(format!("{}\n", crate::capabilities::LAST));
             }
             ["diskstats"] => return Some(String::new()),
             ["vmstat"] | ["pressure", _] => return with_zeros(path),
-            ["net" | "mounts", ..] => (self.task().process, &parts[..]),
-            ["thread-self", ..] => (self.task().id, &parts[1..]),
+            ["net" | "mounts", ..] => (self.kernel.task().process, &parts[..]),
+            ["thread-self", ..] => (self.kernel.task().id, &parts[1..]),
             [_, "task", thread, ..] => (thread.parse().ok()?, &parts[3..]),
-            ["self", ..] => (self.task().process, &parts[1..]),
+            ["self", ..] => (self.kernel.task().process, &parts[1..]),
             [process, ..] => (process.parse().ok()?, &parts[1..]),
             [] => return None,
         };
         // Any thread stands for a first one that has exited.
         let (&slot, task) = self
+            .kernel
             .tasks
             .iter()
             .filter(|(_, it)| [it.id, it.process].contains(&id))
@@ -66,7 +71,7 @@ impl Stepper {
         let pages = RESIDENT_BYTES / 4096;
         match rest {
             ["statm"] => Some(format!("{pages} {pages} 0 0 0 {pages} 0\n")),
-            ["limits"] => Some(self.processes[&task.process].limits.describe()),
+            ["limits"] => Some(self.kernel.processes[&task.process].limits.describe()),
             ["maps"] => Some(self.memory_map(task.tracee)),
             ["smaps" | "smaps_rollup"] => Some(String::new()),
             ["io"] => with_zeros(&task.tracee.proc_path("io")),
@@ -74,13 +79,16 @@ impl Stepper {
             ["stat"] => self.process_stat(id, slot, task),
             ["status"] => self.process_status(id, slot, task),
             ["comm"] if id != task.process => Some(task.name() + "\n"),
-            ["children"] => {
-                Some(self.processes.children(id).fold(String::new(), |text, child| format!("{text}{child} ")))
-            }
-            [name @ ("mounts" | "mountinfo")] if self.has_root() => {
+            ["children"] => Some(
+                self.kernel
+                    .processes
+                    .children(id)
+                    .fold(String::new(), |text, child| format!("{text}{child} ")),
+            ),
+            [name @ ("mounts" | "mountinfo")] if self.kernel.has_root() => {
                 Some(self.container_mounts(*name == "mountinfo"))
             }
-            ["mountstats" | "numa_maps"] if self.has_root() => Some(String::new()),
+            ["mountstats" | "numa_maps"] if self.kernel.has_root() => Some(String::new()),
             ["mounts"] => Some(MOUNTS.to_owned()),
             ["mountinfo"] => {
                 let (major, minor) = MEMORY_DEVICE;
@@ -94,13 +102,13 @@ impl Stepper {
     /// The target of a socket's link, which has the inode that /proc/net shows.
     pub(super) fn socket_link(&self, call: &Call, real: &Path) -> Option<String> {
         let (owner, number) = linked_descriptor(call, real)?;
-        let socket = self.descriptors.socket(owner, number)?;
+        let socket = self.kernel.descriptors.socket(owner, number)?;
         Some(format!("socket:[{}]", inode(socket.id)))
     }
 
     /// A path with the caller's ids in place of `self` and `thread-self`.
     pub(super) fn without_self(&self, shown: &Path) -> PathBuf {
-        let Task { id, process, .. } = self.task();
+        let Task { id, process, .. } = self.kernel.task();
         let (start, rest) = match (shown.strip_prefix("/proc/self"), shown.strip_prefix("/proc/thread-self"))
         {
             (Ok(rest), _) => (format!("/proc/{process}"), rest),
@@ -120,7 +128,8 @@ impl Stepper {
         if !(is_in_proc || may_be_replaced && file.shown != file.real) {
             return None;
         }
-        let real = Procfs { call, ids: &self.ids }.for_supervisor(&file.real).symlink_metadata().ok()?;
+        let real =
+            Procfs { call, ids: &self.kernel.ids }.for_supervisor(&file.real).symlink_metadata().ok()?;
         let is_self = ["/proc/self", "/proc/thread-self"].iter().any(|it| bytes(&file.real) == it.as_bytes());
         let kind = match real.file_type() {
             // It leads to an open file, which the kernel describes.
@@ -145,18 +154,18 @@ impl Stepper {
     /// The kernel's list, without the inodes and real paths of the files that each run creates anew.
     fn memory_map(&mut self, tracee: Tracee) -> String {
         maps::disguised(tracee.0, |mapping| {
-            let own = self.storage.files.table().inode_of(&mapping.path);
+            let own = self.kernel.storage.files.table().inode_of(&mapping.path);
             let (device, inode) = match own {
-                Some(inode) => (Some(self.storage.files.table().device(inode)), inode.0),
+                Some(inode) => (Some(self.kernel.storage.files.table().device(inode)), inode.0),
                 None if mapping.is_deleted() => (None, DELETED_INODE),
                 None => (None, mapping.inode),
             };
-            Disguise { device, inode, path: self.host.shown(&mapping.path) }
+            Disguise { device, inode, path: self.kernel.interceptor.shown(&mapping.path) }
         })
     }
 
     fn thread_state(&self, slot: usize) -> &'static str {
-        if self.shared.slot(slot).due_ns.get() > self.shared.clock.now() {
+        if self.kernel.shared.slot(slot).due_ns.get() > self.kernel.shared.clock.now() {
             "S (sleeping)"
         } else {
             "R (running)"
@@ -169,18 +178,19 @@ impl Stepper {
         // The fields after the name start with the third. Field 28 is the start of the stack, which the JVM
         // and garbage collectors need.
         let (stack, threads) =
-            (real.rsplit_once(") ")?.1.split(' ').nth(25)?, self.slots_of(task.process).count());
-        let Relations { parent, group, session, .. } = self.processes[&task.process].relations();
+            (real.rsplit_once(") ")?.1.split(' ').nth(25)?, self.kernel.slots_of(task.process).count());
+        let Relations { parent, group, session, .. } = self.kernel.processes[&task.process].relations();
         let state = &self.thread_state(slot)[..1];
         let Priorities { nice, real_time, policy, .. } = task.priorities;
         let priority = if real_time > 0 { -1 - real_time } else { 20 + nice };
         let (terminal, foreground) = self
+            .kernel
             .terminals
             .of_session(session)
             .map_or((0, -1), |(it, group)| (libc::makedev(SLAVE_MAJOR, it), group));
         let times = format!(
             "{} 0 0 0 {priority} {nice} {threads} 0 {}",
-            self.shared.clock.cpu_time() / JIFFY_NS,
+            self.kernel.shared.clock.cpu_time() / JIFFY_NS,
             BOOT_NS / JIFFY_NS
         );
         let memory = format!("{RESIDENT_BYTES} {} {} 0 0 {stack}", RESIDENT_BYTES / 4096, u64::MAX);
@@ -192,12 +202,12 @@ impl Stepper {
 
     fn process_status(&self, id: i32, slot: usize, task: &Task) -> Option<String> {
         let mut text = String::new();
-        let process = self.processes[&task.process].relations();
+        let process = self.kernel.processes[&task.process].relations();
         let set = |signals: &mut dyn Iterator<Item = i32>| {
             format!("{:016x}", signals.fold(0, |set, it| set | bit(it)))
         };
         let handled = |selects: fn(Handler) -> bool| {
-            set(&mut (1..=64).filter(|&it| selects(self.signals.handler(task.process, it))))
+            set(&mut (1..=64).filter(|&it| selects(self.kernel.signals.handler(task.process, it))))
         };
         for (name, real) in task.tracee.proc_file("status").lines().filter_map(|line| line.split_once(":\t"))
         {
@@ -213,10 +223,10 @@ impl Stepper {
                 "NSpgid" => process.group.to_string(),
                 "NSsid" => process.session.to_string(),
                 "State" => self.thread_state(slot).to_owned(),
-                "Threads" => self.slots_of(task.process).count().to_string(),
-                "SigPnd" => format!("{:016x}", self.signals.pending_for_thread(slot)),
-                "ShdPnd" => format!("{:016x}", self.signals.pending_for_process(task.process)),
-                "SigBlk" => format!("{:016x}", self.shared.slot(slot).mask.get()),
+                "Threads" => self.kernel.slots_of(task.process).count().to_string(),
+                "SigPnd" => format!("{:016x}", self.kernel.signals.pending_for_thread(slot)),
+                "ShdPnd" => format!("{:016x}", self.kernel.signals.pending_for_process(task.process)),
+                "SigBlk" => format!("{:016x}", self.kernel.shared.slot(slot).mask.get()),
                 "SigIgn" => handled(|it| it.address == libc::SIG_IGN as u64),
                 "SigCgt" => handled(Handler::is_set),
                 "VmPeak" | "VmSize" | "VmHWM" | "VmRSS" | "RssAnon" | "VmData" => {
@@ -236,14 +246,15 @@ impl Stepper {
     }
 
     fn network_file(&self, name: &str) -> Option<String> {
-        let network = self.stack.try_network()?;
+        let network = self.kernel.net.try_network()?;
         let mut text = String::new();
         let (protocol, is_v6) = match name {
             "tcp" | "tcp6" => (Protocol::Tcp, name == "tcp6"),
             "udp" | "udp6" => (Protocol::Udp, name == "udp6"),
             "if_inet6" => return Some(format!("{:032x} 01 80 10 80       lo\n", 1)),
             "dev" => {
-                let rows = self.interfaces.iter().map(|it| format!("{:>6}:{}\n", it.name, " 0".repeat(16)));
+                let rows =
+                    self.kernel.interfaces.iter().map(|it| format!("{:>6}:{}\n", it.name, " 0".repeat(16)));
                 return Some(
                     rows.fold("Inter-| Receive | Transmit\n face |bytes packets\n".to_owned(), |a, b| a + &b),
                 );
@@ -251,7 +262,7 @@ impl Stepper {
             "route" => {
                 let head =
                     "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n";
-                let rows = self.interfaces[1..].iter().flat_map(Interface::routes).map(|route| {
+                let rows = self.kernel.interfaces[1..].iter().flat_map(Interface::routes).map(|route| {
                     let [network, gateway, mask] = [Some(route.network), route.gateway, Some(route.mask)]
                         .map(|it| it.map_or(0, |it| u32::from_ne_bytes(it.octets())));
                     let flags = if route.gateway.is_some() { 3 } else { 1 };
@@ -269,7 +280,7 @@ impl Stepper {
             let [local, peer] = [Some(it.local), it.peer].map(|address| hexadecimal(address, is_v6));
             let queues =
                 format!("{:08X}:{:08X} 00:00000000 00000000", it.unacknowledged_bytes, it.unread_bytes);
-            let user = self.process().user;
+            let user = self.kernel.process().user;
             let _ = writeln!(
                 text,
                 "{row:4}: {local} {peer} {:02X} {queues} {user:5}        0 {} 1 0 100 0 0 10 0",

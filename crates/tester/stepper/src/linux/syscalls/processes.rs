@@ -1,12 +1,11 @@
 //! The calls that create, await and describe threads and processes.
 
-use libc::{CLONE_PARENT, CLONE_THREAD, CLONE_VFORK, CLONE_VM, EPERM, ESRCH, SIGCHLD, c_int};
+use libc::{CLONE_THREAD, CLONE_VFORK, CLONE_VM, EPERM, ESRCH, SIGCHLD, c_int};
 
 use super::machine::RUSAGE_WORDS;
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::tracee::{Errno, Tracee};
 use crate::host::{ProcessIds as _, call};
-use crate::linux::Stepper;
 use crate::linux::kernel::threads::{State, Task, Until};
 use crate::linux::kernel::{arch, credentials, robust};
 use crate::shared::clock::TICK_NS;
@@ -39,7 +38,7 @@ impl ChildWait {
     }
 }
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn clone_task(&mut self, call: &Call) -> Result<Action, Errno> {
         self.create(call, arch::clone_arguments(call.arguments()))
     }
@@ -54,7 +53,7 @@ impl Stepper {
         call: &Call,
         [flags, stack, in_parent, in_child, storage]: [u64; 5],
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let has = |flag: c_int| flags as c_int & flag != 0;
         if has(NAMESPACES) {
             return self.refuse("creates a namespace", EPERM);
@@ -62,27 +61,27 @@ impl Stepper {
             return Err(Errno::INVAL);
         } else if self.is_at_thread_limit() {
             return Err(Errno::AGAIN);
-        } else if !self.has_free_slot() {
+        } else if !self.kernel.has_free_slot() {
             return self.refuse("has more than 4,096 threads", libc::EAGAIN);
         }
-        self.process_mut().needs_io_uring = false;
-        self.shared.add_backlog(if has(CLONE_THREAD) { Price::Thread } else { Price::Process });
-        let parent = self.task().process;
-        let name = self.task().name.clone();
-        let signal_stack = self.task().stack;
+        self.kernel.process_mut().needs_io_uring = false;
+        self.kernel.shared.add_backlog(if has(CLONE_THREAD) { Price::Thread } else { Price::Process });
+        let parent = self.kernel.task().process;
+        let name = self.kernel.task().name.clone();
+        let signal_stack = self.kernel.task().stack;
         let tracee = if has(CLONE_THREAD) {
-            self.count_go_loops(call.tracee);
+            self.kernel.count_go_loops(call.tracee);
             // It may have died meanwhile.
-            self.process_of(call.tracee).map_err(|_| Errno(ESRCH))?;
+            self.kernel.process_of(call.tracee).map_err(|_| Errno(ESRCH))?;
             call.tracee
         } else {
             let kept = flags & (CLONE_VM | libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_PIDFD) as u64;
-            self.fork(call, kept, in_parent)?
+            self.kernel.fork(call, kept, in_parent)?
         };
-        let id = self.ids.add(tracee);
+        let id = self.kernel.ids.add(tracee);
         let mut task = Task::new(id, parent, tracee);
-        task.credentials.clone_from(&self.task().credentials);
-        task.priorities = self.task().priorities.of_child();
+        task.credentials.clone_from(&self.kernel.task().credentials);
+        task.priorities = self.kernel.task().priorities.of_child();
         task.cleared_at_exit = if has(libc::CLONE_CHILD_CLEARTID) { in_child } else { 0 };
         if has(CLONE_THREAD) {
             task.name = name;
@@ -91,19 +90,19 @@ impl Stepper {
             task.stack = signal_stack;
             self.add_child(call, tracee, flags as c_int, in_parent);
         }
-        let slot = self.add_task(task, self.shared.thread().mask.get());
-        self.on_clone(slot);
+        let slot = self.kernel.add_task(task, self.kernel.shared.thread().mask.get());
+        self.kernel.on_clone(slot);
         if has(CLONE_VM) {
-            self.shared.slot(slot).memory.set(self.shared.thread().memory.get());
+            self.kernel.shared.slot(slot).memory.set(self.kernel.shared.thread().memory.get());
         }
         let mut registers = call.returning(0);
         if stack != 0 {
             *call::sp(&mut registers) = stack;
         }
-        self.save_registers(slot, &registers);
-        self.save_vectors(call.tracee, slot);
+        self.kernel.save_registers(slot, &registers);
+        self.kernel.save_vectors(call.tracee, slot);
         if has(libc::CLONE_SETTLS) {
-            arch::set_thread_storage(self.shared.context(slot), storage);
+            arch::set_thread_storage(self.kernel.shared.context(slot), storage);
         }
         for (flag, owner, address) in [
             (libc::CLONE_PARENT_SETTID, call.tracee, in_parent),
@@ -115,81 +114,65 @@ impl Stepper {
             }
         }
         if has(CLONE_VFORK) {
-            self.task_mut().state = State::Vforked(id);
+            self.kernel.task_mut().state = State::Vforked(id);
         }
         Ok(self.suspend(Phase::RETURNING, id.into(), if has(CLONE_VFORK) { NEVER } else { 0 }))
     }
 
-    /// Replaces a call by one that creates a child of the stepper, and waits until that has stopped.
-    pub(crate) fn fork(&mut self, call: &Call, flags: u64, pidfd_address: u64) -> Result<Tracee, Errno> {
-        // The kernel asks for a restart if the watchdog's signal is pending.
-        const ERESTARTNOINTR: i64 = 513;
-        loop {
-            let arguments = [flags | (CLONE_PARENT | SIGCHLD) as u64, 0, pidfd_address, 0, 0, 0];
-            if self.reach_entry(call.tracee).is_err() || !call.replace(libc::SYS_clone, arguments) {
-                return Err(Errno(ESRCH));
-            }
-            match self.complete(call).ok_or(Errno(ESRCH))? {
-                id @ 1.. => return Ok(Tracee(sys::wait(id as i32)?.0)),
-                result if result == -ERESTARTNOINTR => {}
-                result => return Err(Errno(-result as i32)),
-            }
-        }
-    }
-
     fn add_child(&mut self, call: &Call, tracee: Tracee, flags: c_int, pidfd_address: u64) {
-        let id = self.ids.shown(tracee);
-        let creator = self.task().process;
-        self.processes.add_child((creator, self.task().id), id, tracee, flags);
-        self.signals.add_process(id, Some(creator));
-        self.storage.add_process(id, Some(creator));
-        self.announce_processes();
-        self.descriptors.inherit(call.tracee, tracee);
+        let id = self.kernel.ids.shown(tracee);
+        let creator = self.kernel.task().process;
+        self.kernel.processes.add_child((creator, self.kernel.task().id), id, tracee, flags);
+        self.kernel.signals.add_process(id, Some(creator));
+        self.kernel.storage.add_process(id, Some(creator));
+        self.kernel.announce_processes();
+        self.kernel.descriptors.inherit(call.tracee, tracee);
         if flags & libc::CLONE_PIDFD != 0
             && let Ok(number) = call.tracee.read_u32(pidfd_address)
         {
-            self.descriptors.add_pidfd(call.tracee, number as i32, id);
+            self.kernel.descriptors.add_pidfd(call.tracee, number as i32, id);
         }
     }
 
     pub(super) fn exit_thread(&mut self, call: &Call) -> Action {
-        self.shared.clock.spend(TICK_NS);
-        let Task { id, process, cleared_at_exit, robust_list, .. } = *self.task();
+        self.kernel.shared.clock.spend(TICK_NS);
+        let Task { id, process, cleared_at_exit, robust_list, .. } = *self.kernel.task();
         robust::release(call.tracee, robust_list, id);
-        if self.slots_of(process).count() == 1 {
+        if self.kernel.slots_of(process).count() == 1 {
             return Action::Pass;
         }
         // `pthread_join` waits on this word.
         if cleared_at_exit != 0 {
             let _ = call.tracee.write(cleared_at_exit, &[0; 4]);
         }
-        self.remove_task(self.current);
-        self.wake_changed_futexes(process);
+        self.kernel.remove_task(self.kernel.current);
+        self.kernel.wake_changed_futexes(process);
         Action::Yield
     }
 
     pub(super) fn exit_process(&mut self, call: &Call) -> Action {
-        let is_go_test = self.process().executable.extension().is_some_and(|it| it == "test");
-        if self.program.is_users_test
+        let is_go_test = self.kernel.process().executable.extension().is_some_and(|it| it == "test");
+        if self.kernel.program.is_users_test
             && is_go_test
             && call.arguments()[0] as c_int == 0
-            && !std::mem::replace(&mut self.process_mut().has_announced_exit, true)
+            && !std::mem::replace(&mut self.kernel.process_mut().has_announced_exit, true)
         {
-            (self.progress.ending_go_test, self.progress.step_end_ns) = (Some(self.task().process), 0);
+            (self.kernel.progress.ending_go_test, self.kernel.progress.step_end_ns) =
+                (Some(self.kernel.task().process), 0);
             // No other thread runs before the exit.
-            self.shared.chosen.set(self.current);
+            self.kernel.shared.chosen.set(self.kernel.current);
             return self.suspend(Phase::ENTERING, 0, 0);
         }
-        self.release_robust_mutexes(self.task().process);
+        self.kernel.release_robust_mutexes(self.kernel.task().process);
         Action::Pass
     }
 
     pub(super) fn set_robust_list(&mut self, _: &Call, head: u64, length: u64) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if length != robust::HEAD_BYTES {
             return Err(Errno::INVAL);
         }
-        self.task_mut().robust_list = head;
+        self.kernel.task_mut().robust_list = head;
         Ok(Action::Return(0))
     }
 
@@ -200,10 +183,10 @@ impl Stepper {
         head: u64,
         length: u64,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let task = match id {
-            0 => self.task(),
-            id => self.tasks.values().find(|task| task.id == id).ok_or(Errno(ESRCH))?,
+            0 => self.kernel.task(),
+            id => self.kernel.tasks.values().find(|task| task.id == id).ok_or(Errno(ESRCH))?,
         };
         call.tracee.write(length, &robust::HEAD_BYTES.to_ne_bytes())?;
         call.tracee.write(head, &task.robust_list.to_ne_bytes())?;
@@ -212,7 +195,7 @@ impl Stepper {
 
     /// Handles `wait4` and `waitid`.
     pub(super) fn wait_for_child(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_poll();
+        self.kernel.shared.charge_poll();
         let ChildWait { kind, id, options, result, usage } = ChildWait::of(call);
         let is_wait4 = kind.is_none();
         let target = match kind {
@@ -223,14 +206,14 @@ impl Stepper {
             Some(libc::P_PIDFD) => self.process_behind(id)?,
             Some(_) => return Err(Errno::INVAL),
         };
-        let (process, own) = (self.task().process, self.task().id);
+        let (process, own) = (self.kernel.task().process, self.kernel.task().id);
         // The main thread has the orphans, and the children of the threads that have ended.
-        let is_sibling = |id| self.tasks.values().any(|it| (it.process, it.id) == (process, id));
+        let is_sibling = |id| self.kernel.tasks.values().any(|it| (it.process, it.id) == (process, id));
         let excluded =
             |id| options & libc::__WNOTHREAD != 0 && id != own && (own != process || is_sibling(id));
-        let zombie = self.processes.reap(process, target, options, excluded)?;
+        let zombie = self.kernel.processes.reap(process, target, options, excluded)?;
         if zombie.is_none() && options & libc::WNOHANG == 0 {
-            return Ok(call.wait(Until::Exit(self.processes.exits()), None));
+            return Ok(call.wait(Until::Exit(self.kernel.processes.exits()), None));
         }
         if !is_wait4 {
             call.tracee.write_words(result, &zombie.map_or([0; 16], |it| it.info(SIGCHLD).words())[..4])?;
@@ -243,49 +226,53 @@ impl Stepper {
     }
 
     pub(super) fn show_parent(&self, _: &Call) -> Action {
-        self.shared.charge_file_call();
-        Action::Return(self.process().relations().parent.into())
+        self.kernel.shared.charge_file_call();
+        Action::Return(self.kernel.process().relations().parent.into())
     }
 
     pub(super) fn show_own_group(&self, _: &Call) -> Action {
-        self.shared.charge_file_call();
-        Action::Return(self.process().relations().group.into())
+        self.kernel.shared.charge_file_call();
+        Action::Return(self.kernel.process().relations().group.into())
     }
 
     pub(super) fn show_group(&self, _: &Call, id: i32) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        Ok(Action::Return(self.processes.relations(self.named_process(id))?.group.into()))
+        self.kernel.shared.charge_file_call();
+        Ok(Action::Return(self.kernel.processes.relations(self.named_process(id))?.group.into()))
     }
 
     pub(super) fn set_group(&mut self, _: &Call, id: i32, group: i32) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let (own, id) = (self.task().process, self.named_process(id));
-        self.processes.set_group(own, id, if group == 0 { id } else { group })?;
+        self.kernel.shared.charge_file_call();
+        let (own, id) = (self.kernel.task().process, self.named_process(id));
+        self.kernel.processes.set_group(own, id, if group == 0 { id } else { group })?;
         Ok(Action::Return(0))
     }
 
     pub(super) fn show_session(&self, _: &Call, id: i32) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        Ok(Action::Return(self.processes.relations(self.named_process(id))?.session.into()))
+        self.kernel.shared.charge_file_call();
+        Ok(Action::Return(self.kernel.processes.relations(self.named_process(id))?.session.into()))
     }
 
     pub(super) fn start_session(&mut self, _: &Call) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let own = self.task().process;
-        self.processes.start_session(own)?;
+        self.kernel.shared.charge_file_call();
+        let own = self.kernel.task().process;
+        self.kernel.processes.start_session(own)?;
         Ok(Action::Return(own.into()))
     }
 
     /// 0 stands for the caller, and the id of a thread for its process.
     fn named_process(&self, id: i32) -> i32 {
-        if id == 0 { self.task().process } else { self.ids.real(id).map_or(id, |it| self.ids.shown(it)) }
+        if id == 0 {
+            self.kernel.task().process
+        } else {
+            self.kernel.ids.real(id).map_or(id, |it| self.kernel.ids.shown(it))
+        }
     }
 
     /// Handles `set_tid_address`.
     pub(super) fn set_cleared_word(&mut self, _: &Call, address: u64) -> Action {
-        self.shared.charge_file_call();
-        self.task_mut().cleared_at_exit = address;
-        Action::Return(self.task().id.into())
+        self.kernel.shared.charge_file_call();
+        self.kernel.task_mut().cleared_at_exit = address;
+        Action::Return(self.kernel.task().id.into())
     }
 
     /// Handles the [`OPTIONS`](crate::linux::kernel::table::commands::OPTIONS) of `prctl`.
@@ -295,39 +282,39 @@ impl Stepper {
         option: c_int,
         arguments @ [value, ..]: [u64; 4],
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let store = |number: i32| call.tracee.write(value, &number.to_ne_bytes());
         match option {
             _ if credentials::OPTIONS.contains(&option) => {
                 return self.control_credentials(option, arguments);
             }
             // The kernel has the name of the first thread, which is that of the process.
-            libc::PR_SET_NAME | libc::PR_GET_NAME if self.task().id == self.task().process => {
+            libc::PR_SET_NAME | libc::PR_GET_NAME if self.kernel.task().id == self.kernel.task().process => {
                 return Ok(Action::Pass);
             }
             libc::PR_SET_NAME => {
                 let name = call.tracee.read_string(value)?;
-                self.task_mut().name =
+                self.kernel.task_mut().name =
                     Some(String::from_utf8_lossy(&name[..name.len().min(15)]).into_owned());
-                self.on_thread_named();
+                self.kernel.on_thread_named();
             }
             libc::PR_GET_NAME => {
-                call.tracee.write(value, &[self.task().name().as_bytes(), &[0; 16]].concat()[..16])?;
+                call.tracee.write(value, &[self.kernel.task().name().as_bytes(), &[0; 16]].concat()[..16])?;
             }
             libc::PR_SET_DUMPABLE if value > 1 => return Err(Errno::INVAL),
             libc::PR_SET_DUMPABLE => {
-                self.process_mut().is_dumpable = value == 1;
+                self.kernel.process_mut().is_dumpable = value == 1;
                 // A change of user makes the real process undumpable, and this undoes it.
                 if value == 1 {
                     return Ok(Action::Pass);
                 }
             }
-            libc::PR_GET_DUMPABLE => return Ok(Action::Return(self.process().is_dumpable.into())),
+            libc::PR_GET_DUMPABLE => return Ok(Action::Return(self.kernel.process().is_dumpable.into())),
             libc::PR_SET_PDEATHSIG if value > 64 => return Err(Errno::INVAL),
-            libc::PR_SET_PDEATHSIG => self.process_mut().orphan_signal = value as c_int,
-            libc::PR_GET_PDEATHSIG => store(self.process().orphan_signal)?,
-            libc::PR_SET_CHILD_SUBREAPER => self.process_mut().adopts_orphans = value != 0,
-            libc::PR_GET_CHILD_SUBREAPER => store(self.process().adopts_orphans.into())?,
+            libc::PR_SET_PDEATHSIG => self.kernel.process_mut().orphan_signal = value as c_int,
+            libc::PR_GET_PDEATHSIG => store(self.kernel.process().orphan_signal)?,
+            libc::PR_SET_CHILD_SUBREAPER => self.kernel.process_mut().adopts_orphans = value != 0,
+            libc::PR_GET_CHILD_SUBREAPER => store(self.kernel.process().adopts_orphans.into())?,
             _ => return Err(Errno::INVAL),
         }
         Ok(Action::Return(0))
@@ -335,15 +322,15 @@ impl Stepper {
 
     /// A pidfd is readable once its process has died. That of a zombie is a readable eventfd.
     pub(super) fn open_pidfd(&mut self, call: &Call, id: i32, flags: u64) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let (number, arguments) = match self.processes.get(id) {
+        self.kernel.shared.charge_file_call();
+        let (number, arguments) = match self.kernel.processes.get(id) {
             Some(process) => (call.number(), [process.tracee.0 as u64, flags, 0, 0, 0, 0]),
             None if id <= 0 => return Err(Errno::INVAL),
-            None if self.processes.relations(id).is_err() => return Err(Errno(ESRCH)),
+            None if self.kernel.processes.relations(id).is_err() => return Err(Errno(ESRCH)),
             None => (libc::SYS_eventfd2, [1, libc::EFD_CLOEXEC as u64, 0, 0, 0, 0]),
         };
-        if let Some(number @ 0..) = self.run_instead(call, number, arguments) {
-            self.descriptors.add_pidfd(call.process, number as i32, id);
+        if let Some(number @ 0..) = self.kernel.run_instead(call, number, arguments) {
+            self.kernel.descriptors.add_pidfd(call.process, number as i32, id);
         }
         Ok(Action::Resume)
     }
@@ -351,17 +338,17 @@ impl Stepper {
     /// The receiver of `pidfd_send_signal`, which also takes a process's folder in /proc.
     pub(super) fn receiver_behind(&self, number: i32) -> Result<i32, Errno> {
         self.process_behind(number).or_else(|errno| {
-            let link = std::fs::read_link(self.task().tracee.proc_path(&format!("fd/{number}")));
+            let link = std::fs::read_link(self.kernel.task().tracee.proc_path(&format!("fd/{number}")));
             let real = link.ok().and_then(|path| {
                 path.to_str()?.strip_prefix("/proc/")?.trim_end_matches(sys::DELETED).parse().ok()
             });
-            let id = self.ids.shown(Tracee(real.ok_or(errno)?));
-            self.processes.get(id).map(|_| id).ok_or(Errno(ESRCH))
+            let id = self.kernel.ids.shown(Tracee(real.ok_or(errno)?));
+            self.kernel.processes.get(id).map(|_| id).ok_or(Errno(ESRCH))
         })
     }
 
     pub(super) fn process_behind(&self, pidfd: i32) -> Result<i32, Errno> {
-        self.descriptors.pidfd(self.task().tracee, pidfd).ok_or(Errno(libc::EBADF))
+        self.kernel.descriptors.pidfd(self.kernel.task().tracee, pidfd).ok_or(Errno(libc::EBADF))
     }
 }
 

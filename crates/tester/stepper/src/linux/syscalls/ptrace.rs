@@ -3,14 +3,13 @@
 
 use std::cell::Cell;
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::arch;
 use crate::linux::kernel::threads::{Attachment, State};
 use crate::shared::{NEVER, Phase};
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn trace_parent(
         &mut self,
         call: &Call,
@@ -19,19 +18,19 @@ impl Stepper {
         kind: u64,
         data: u64,
     ) -> Result<Action, Errno> {
-        let found = self.tasks.iter().find(|(_, task)| task.id == id);
-        let (tracer, parent) = (self.task().process, self.process().relations().parent);
+        let found = self.kernel.tasks.iter().find(|(_, task)| task.id == id);
+        let (tracer, parent) = (self.kernel.task().process, self.kernel.process().relations().parent);
         if !REQUESTS.contains(&request) || found.is_some_and(|(_, task)| task.process != parent) {
             return self.reject(call.number());
         }
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let (&slot, task) = found.ok_or(Errno(libc::ESRCH))?;
         let is_attached = matches!(task.state, State::Attached(it, _) if it.tracer == tracer);
         match request {
             libc::PTRACE_ATTACH if matches!(task.state, State::Attached(..)) => return Err(Errno::PERM),
             libc::PTRACE_ATTACH => self.attach(slot, tracer),
             _ if !is_attached => return Err(Errno(libc::ESRCH)),
-            libc::PTRACE_DETACH => self.detach(slot),
+            libc::PTRACE_DETACH => self.kernel.detach(slot),
             PTRACE_GETREGS => call.tracee.write_words(data, &self.register_set(slot, NT_PRSTATUS)?)?,
             _ => {
                 let [buffer, capacity] = call.tracee.read_words(data)?;
@@ -51,29 +50,22 @@ impl Stepper {
         id: i32,
         status: u64,
     ) -> Result<Action, Errno> {
-        let caller = self.task().process;
-        let task = self.tasks.values_mut().find(|task| task.id == id);
+        let caller = self.kernel.task().process;
+        let task = self.kernel.tasks.values_mut().find(|task| task.id == id);
         match task.map(|task| &mut task.state) {
             Some(State::Attached(it, _)) if it.tracer == caller && !it.is_reported => it.is_reported = true,
             _ => return self.wait_for_child(call),
         }
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if status != 0 {
             call.tracee.write(status, &libc::W_STOPCODE(libc::SIGSTOP).to_ne_bytes())?;
         }
         Ok(Action::Return(id.into()))
     }
 
-    /// Releases the threads of a tracer that has died.
-    pub(crate) fn detach_all(&mut self, tracer: i32) {
-        let is_held = |state: &State| matches!(state, State::Attached(it, _) if it.tracer == tracer);
-        while let Some((&slot, _)) = self.tasks.iter().find(|(_, task)| is_held(&task.state)) {
-            self.detach(slot);
-        }
-    }
-
     fn attach(&mut self, slot: usize, tracer: i32) {
-        let (thread, task) = (self.shared.slot(slot), self.tasks.get_mut(&slot).expect("the thread exists"));
+        let (thread, task) =
+            (self.kernel.shared.slot(slot), self.kernel.tasks.get_mut(&slot).expect("the thread exists"));
         assert!(!matches!(task.state, State::Attached(..)), "a thread has one tracer");
         // Not even a signal wakes a thread in this phase.
         let (phase, due_ns) = (thread.phase.replace(Phase::RETURNING), thread.due_ns.replace(NEVER));
@@ -81,26 +73,12 @@ impl Stepper {
         task.state = State::Attached(Attachment { tracer, phase, due_ns, is_reported: false }, before);
     }
 
-    fn detach(&mut self, slot: usize) {
-        let (thread, task) = (self.shared.slot(slot), self.tasks.get_mut(&slot).expect("the thread exists"));
-        let State::Attached(attachment, before) = std::mem::take(&mut task.state) else {
-            unreachable!("the caller has checked the state");
-        };
-        task.state = *before;
-        thread.phase.set(attachment.phase);
-        thread.due_ns.set(attachment.due_ns);
-        // It may have missed the end of its wait.
-        let process = task.process;
-        self.wake_changed_futexes(process);
-        self.touch_files();
-    }
-
     fn register_set(&self, slot: usize, kind: u64) -> Result<Vec<u64>, Errno> {
-        let process = &self.processes[&self.tasks[&slot].process];
+        let process = &self.kernel.processes[&self.kernel.tasks[&slot].process];
         match kind {
-            NT_PRSTATUS => Ok(arch::words_of(&self.saved_registers(slot)).to_vec()),
+            NT_PRSTATUS => Ok(arch::words_of(&self.kernel.saved_registers(slot)).to_vec()),
             VECTOR_SET if process.loaded == Some(slot) => Ok(arch::vectors(process.tracee).to_vec()),
-            VECTOR_SET => Ok(self.shared.context(slot).vectors.iter().map(Cell::get).collect()),
+            VECTOR_SET => Ok(self.kernel.shared.context(slot).vectors.iter().map(Cell::get).collect()),
             _ => Err(Errno::INVAL),
         }
     }

@@ -2,17 +2,16 @@
 
 use std::cell::OnceCell;
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::files::PAGE;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::linux::kernel::ids::Ids;
 use crate::linux::kernel::shared_words::SharedWords;
 use crate::linux::kernel::signals::RESTART;
 use crate::shared::clock::{FOREVER_NS, Layout, REALTIME, SECOND_NS};
 use crate::shared::quick::{self, Memory};
-use crate::shared::{Futex, Phase, Thread};
+use crate::shared::{Futex, Thread};
 
 struct Remote<'a> {
     tracee: Tracee,
@@ -47,7 +46,7 @@ impl Memory for Remote<'_> {
     }
 }
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn use_futex(
         &mut self,
         call: &Call,
@@ -59,7 +58,7 @@ impl Stepper {
             let command = operation as i32 & libc::FUTEX_CMD_MASK;
             return self.refuse(&format!("uses futex operation {command}"), libc::ENOSYS);
         }
-        self.release_if_orphaned(call.tracee, Futex { address, value, bits: 0, operation });
+        self.kernel.release_if_orphaned(call.tracee, Futex { address, value, bits: 0, operation });
         self.answer_quickly(call)
     }
 
@@ -67,68 +66,43 @@ impl Stepper {
     pub(super) fn answer_quickly(&self, call: &Call) -> Result<Action, Errno> {
         let arguments = call.arguments();
         assert!(quick::is_quick(call.number(), arguments));
-        let memory =
-            Remote { tracee: call.tracee, ids: &self.ids, words: &self.shared_words, word: OnceCell::new() };
-        Ok(self.shared.answer(call.number(), arguments, &memory)?.map_or(Action::Yield, Action::Return))
-    }
-
-    /// The result of a sleep or a wait on a futex that a signal ends.
-    pub(crate) fn interrupt_quick_wait(call: &Call, remaining_ns: Option<u64>) -> Errno {
-        let remainder = match (call.number(), call.arguments()) {
-            (libc::SYS_nanosleep, [_, remainder, ..]) => remainder,
-            (libc::SYS_clock_nanosleep, [_, flags, _, remainder, ..]) if flags & 1 == 0 => remainder,
-            (libc::SYS_clock_nanosleep, _) => 0,
-            _ if remaining_ns.is_none() => return RESTART,
-            _ => 0,
+        let memory = Remote {
+            tracee: call.tracee,
+            ids: &self.kernel.ids,
+            words: &self.kernel.shared_words,
+            word: OnceCell::new(),
         };
-        let time = Layout::Timespec.encode(remaining_ns.unwrap_or(FOREVER_NS));
-        call.tracee.write_words(remainder, &time).err().unwrap_or(Errno::INTR)
+        Ok(self
+            .kernel
+            .shared
+            .answer(call.number(), arguments, &memory)?
+            .map_or(Action::Yield, Action::Return))
     }
 
     /// Handles `gettimeofday`, which programs rarely call without the vDSO.
     pub(super) fn read_calendar(&self, call: &Call, time: u64, zone: u64) -> Result<Action, Errno> {
-        self.shared.charge_poll();
-        call.tracee.write_words(time, &Layout::Timeval.encode(self.shared.clock.read(REALTIME)?))?;
+        self.kernel.shared.charge_poll();
+        call.tracee.write_words(time, &Layout::Timeval.encode(self.kernel.shared.clock.read(REALTIME)?))?;
         call.tracee.write_words(zone, &[0]).map(|()| Action::Return(0))
     }
 
     /// The same for `time`.
     pub(super) fn read_seconds(&self, call: &Call, address: u64) -> Result<Action, Errno> {
-        self.shared.charge_poll();
-        let seconds = self.shared.clock.read(REALTIME)? / SECOND_NS;
+        self.kernel.shared.charge_poll();
+        let seconds = self.kernel.shared.clock.read(REALTIME)? / SECOND_NS;
         call.tracee.write_words(address, &[seconds]).map(|()| Action::Return(seconds as i64))
     }
+}
 
-    /// Wakes the waiters whose word has changed at the death of one of a process's threads.
-    pub(crate) fn wake_changed_futexes(&self, process: i32) {
-        for (&slot, task) in &self.tasks {
-            let thread = self.shared.slot(slot);
-            let futex = self.shared.slot(slot).futex.get();
-            if thread.phase.get() == Phase::ON_FUTEX && (task.process == process || !futex.is_private()) {
-                self.release_if_orphaned(task.tracee, futex);
-                if task.tracee.read_u32(futex.address).is_ok_and(|value| value != futex.value) {
-                    thread.wake();
-                }
-            }
-        }
-    }
-
-    /// Marks a robust mutex whose owner has vanished before its list could be walked, as in `execve`.
-    fn release_if_orphaned(&self, waiter: Tracee, futex: Futex) {
-        // In the GNU C library, this field of a mutex has a flag for robustness.
-        let is_robust = || {
-            waiter.read_u32(futex.address.wrapping_add(16)).is_ok_and(|kind| kind < 1 << 10 && kind & 16 != 0)
-        };
-        let owner = (futex.value & libc::FUTEX_TID_MASK) as i32;
-        if !futex.is_private()
-            && futex.value & libc::FUTEX_WAITERS != 0
-            && self.ids.has_assigned(owner)
-            && self.tasks.values().all(|task| task.id != owner)
-            && is_robust()
-            && waiter.read_u32(futex.address).is_ok_and(|value| value == futex.value)
-        {
-            let _ =
-                waiter.write(futex.address, &(libc::FUTEX_WAITERS | libc::FUTEX_OWNER_DIED).to_ne_bytes());
-        }
-    }
+/// The result of a sleep or a wait on a futex that a signal ends.
+pub(crate) fn interrupt_quick_wait(call: &Call, remaining_ns: Option<u64>) -> Errno {
+    let remainder = match (call.number(), call.arguments()) {
+        (libc::SYS_nanosleep, [_, remainder, ..]) => remainder,
+        (libc::SYS_clock_nanosleep, [_, flags, _, remainder, ..]) if flags & 1 == 0 => remainder,
+        (libc::SYS_clock_nanosleep, _) => 0,
+        _ if remaining_ns.is_none() => return RESTART,
+        _ => 0,
+    };
+    let time = Layout::Timespec.encode(remaining_ns.unwrap_or(FOREVER_NS));
+    call.tracee.write_words(remainder, &time).err().unwrap_or(Errno::INTR)
 }

@@ -5,25 +5,13 @@
 
 use libc::{EEXIST, EINVAL, ENOENT, IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 
-use super::ipc::Permissions;
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::files::inode::{READ, WRITE};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
+use crate::linux::kernel::ipc::Segment;
 use crate::shared::clock::TICK_NS;
 
-/// Its id is its index in `Stepper::segments`.
-#[derive(Clone)]
-pub(crate) struct Segment {
-    /// `None` once it has been removed.
-    key: Option<i32>,
-    permissions: Permissions,
-    bytes: u64,
-    /// The inode of its mapping, once it has been attached.
-    pub(crate) inode: Option<u64>,
-}
-
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn attach_segment(
         &mut self,
         call: &Call,
@@ -31,31 +19,35 @@ impl Stepper {
         address: u64,
         flags: u64,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let Segment { bytes, permissions, inode, .. } = *self.segment(id)?;
         if inode.is_some() || address | flags != 0 {
             return self.refuse(UNSUPPORTED, libc::ENOSYS);
         }
         permissions.check(&self.ipc_caller(), READ | WRITE)?;
         let result = self.map_instead(call, bytes, libc::MAP_SHARED);
-        self.shared_words.forget(call.process);
-        let mapping = result.and_then(|address| self.shared_words.locate(call.process, address as u64));
-        self.segments[id as usize].inode = mapping.map(|(inode, _)| inode);
+        self.kernel.shared_words.forget(call.process);
+        let mapping =
+            result.and_then(|address| self.kernel.shared_words.locate(call.process, address as u64));
+        self.kernel.segments[id as usize].inode = mapping.map(|(inode, _)| inode);
         Ok(result.map_or(Action::Yield, |_| Action::Resume))
     }
 
     pub(super) fn detach_segment(&mut self, call: &Call, address: u64) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        let Some((inode, 0)) = self.shared_words.locate(call.process, address) else {
+        self.kernel.shared.clock.spend(TICK_NS);
+        let Some((inode, 0)) = self.kernel.shared_words.locate(call.process, address) else {
             return Err(Errno(EINVAL));
         };
-        let segment = self.segments.iter().rfind(|segment| segment.inode == Some(inode));
+        let segment = self.kernel.segments.iter().rfind(|segment| segment.inode == Some(inode));
         let arguments = [address, segment.ok_or(Errno(EINVAL))?.bytes, 0, 0, 0, 0];
-        Ok(self.run_instead(call, libc::SYS_munmap, arguments).map_or(Action::Yield, |_| Action::Resume))
+        Ok(self
+            .kernel
+            .run_instead(call, libc::SYS_munmap, arguments)
+            .map_or(Action::Yield, |_| Action::Resume))
     }
 
     pub(super) fn control_segment(&mut self, _: &Call, id: u32, command: i32) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let caller = self.ipc_caller();
         let segment = self.segment(id)?;
         if command != libc::IPC_RMID {
@@ -73,26 +65,27 @@ impl Stepper {
         bytes: u64,
         flags: i32,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let caller = self.ipc_caller();
-        match self.segments.iter().position(|segment| key != IPC_PRIVATE && segment.key == Some(key)) {
+        match self.kernel.segments.iter().position(|segment| key != IPC_PRIVATE && segment.key == Some(key)) {
             Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(EEXIST)),
-            Some(id) if bytes <= self.segments[id].bytes => {
-                self.segments[id].permissions.check(&caller, flags as u32).map(|()| Action::Return(id as i64))
-            }
+            Some(id) if bytes <= self.kernel.segments[id].bytes => self.kernel.segments[id]
+                .permissions
+                .check(&caller, flags as u32)
+                .map(|()| Action::Return(id as i64)),
             None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(ENOENT)),
-            None if self.segments.len() >= SEGMENTS_MAX => Err(Errno(libc::ENOSPC)),
+            None if self.kernel.segments.len() >= SEGMENTS_MAX => Err(Errno(libc::ENOSPC)),
             None if bytes > 0 => {
                 let permissions = self.new_permissions(flags);
-                self.segments.push(Segment { key: Some(key), permissions, bytes, inode: None });
-                Ok(Action::Return(self.segments.len() as i64 - 1))
+                self.kernel.segments.push(Segment { key: Some(key), permissions, bytes, inode: None });
+                Ok(Action::Return(self.kernel.segments.len() as i64 - 1))
             }
             _ => Err(Errno(EINVAL)),
         }
     }
 
     fn segment(&mut self, id: u32) -> Result<&mut Segment, Errno> {
-        self.segments.get_mut(id as usize).filter(|segment| segment.key.is_some()).ok_or(Errno(EINVAL))
+        self.kernel.segments.get_mut(id as usize).filter(|segment| segment.key.is_some()).ok_or(Errno(EINVAL))
     }
 }
 

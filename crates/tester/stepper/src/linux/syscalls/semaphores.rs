@@ -1,80 +1,17 @@
 //! System V semaphores (`semop(2)`). The kernel's would be shared with other hosts and outlive the run.
 
-use libc::{IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 use ovid_sorted::SortedMap;
 
-use super::ipc::Permissions;
-use super::{Action, Call};
-use crate::files::inode::{Caller, READ, WRITE};
+use super::{Action, Call, Syscall};
+use crate::files::inode::{READ, WRITE};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::arch::TIME_PADDING;
+use crate::linux::kernel::ipc::VALUE_MAX;
 use crate::linux::kernel::threads::Until;
 use crate::shared::clock::{Layout, TICK_NS};
 
-#[derive(Clone, Default)]
-pub(crate) struct Semaphores {
-    sets: SortedMap<i32, Set>,
-    /// Ids are not reused.
-    next_id: i32,
-}
-
-#[derive(Clone)]
-struct Set {
-    key: i32,
-    permissions: Permissions,
-    values: Vec<i32>,
-    /// For each semaphore, the id of the process that last changed it.
-    changers: Vec<i32>,
-    /// What to add when a process exits, by process and semaphore.
-    undo: SortedMap<(i32, usize), i32>,
-}
-
-impl Semaphores {
-    pub(crate) fn undo(&mut self, process: i32) {
-        for Set { values, undo, .. } in self.sets.values_mut() {
-            undo.retain(|&(owner, index), amount| {
-                if owner == process {
-                    values[index] = (values[index] + *amount).clamp(0, VALUE_MAX);
-                }
-                owner != process
-            });
-        }
-    }
-
-    /// `permissions` are those of a new set.
-    fn get(
-        &mut self,
-        caller: &Caller,
-        permissions: Permissions,
-        key: i32,
-        count: usize,
-        flags: i32,
-    ) -> Result<i32, Errno> {
-        match self.sets.iter().find(|(_, set)| key != IPC_PRIVATE && set.key == key) {
-            Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(libc::EEXIST)),
-            Some((&id, set)) if count <= set.values.len() => {
-                set.permissions.check(caller, flags as u32).map(|()| id)
-            }
-            None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(libc::ENOENT)),
-            None if self.sets.len() >= SETS_MAX => Err(Errno(libc::ENOSPC)),
-            None if (1..=COUNT_MAX).contains(&count) => {
-                assert!(!self.sets.contains_key(&self.next_id), "ids are not reused");
-                let values = vec![0; count];
-                self.sets.insert(
-                    self.next_id,
-                    Set { key, permissions, changers: values.clone(), values, undo: SortedMap::new() },
-                );
-                self.next_id += 1;
-                Ok(self.next_id - 1)
-            }
-            _ => Err(Errno::INVAL),
-        }
-    }
-}
-
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn get_semaphores(
         &mut self,
         _: &Call,
@@ -82,8 +19,8 @@ impl Stepper {
         count: i32,
         flags: i32,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        let id = self.semaphores.get(
+        self.kernel.shared.clock.spend(TICK_NS);
+        let id = self.kernel.semaphores.get(
             &self.ipc_caller(),
             self.new_permissions(flags),
             key,
@@ -101,7 +38,7 @@ impl Stepper {
         command: i32,
         argument: u64,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let result = self.run_semaphore_command(call, id, index as usize, command & !IPC_64, argument)?;
         Ok(Action::Return(result.into()))
     }
@@ -115,11 +52,11 @@ impl Stepper {
         count: u64,
         timeout: u64,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        let was_removed = (0..self.semaphores.next_id).contains(&id);
+        self.kernel.shared.clock.spend(TICK_NS);
+        let was_removed = (0..self.kernel.semaphores.next_id).contains(&id);
         let missing = Errno(if was_removed { libc::EIDRM } else { libc::EINVAL });
         let caller = self.ipc_caller();
-        let set = self.semaphores.sets.get_mut(&id).ok_or(missing)?;
+        let set = self.kernel.semaphores.sets.get_mut(&id).ok_or(missing)?;
         if !(1..=OPERATIONS_MAX).contains(&count) {
             return Err(Errno(if count == 0 { libc::EINVAL } else { libc::E2BIG }));
         }
@@ -136,24 +73,24 @@ impl Stepper {
             } else if *value + amount >= 0 && (amount != 0 || *value == 0) {
                 *value += amount;
             } else if flags & libc::IPC_NOWAIT != 0 {
-                self.shared.charge_poll();
+                self.kernel.shared.charge_poll();
                 return Err(Errno::AGAIN);
             } else {
                 let timeout_ns =
                     (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
                 let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
-                return Ok(call.wait(Until::Change(self.progress.changes), deadline_ns));
+                return Ok(call.wait(Until::Change(self.kernel.progress.changes), deadline_ns));
             }
         }
         for (index, value) in changed {
             assert!((0..=VALUE_MAX).contains(&value));
             set.values[index] = value;
-            set.changers[index] = self.ids.shown(call.process);
+            set.changers[index] = self.kernel.ids.shown(call.process);
         }
         for &[index, amount, _] in operations.iter().filter(|[.., flags]| flags & SEM_UNDO != 0) {
-            *set.undo.entry((self.ids.shown(call.process), index as usize)).or_default() -= amount;
+            *set.undo.entry((self.kernel.ids.shown(call.process), index as usize)).or_default() -= amount;
         }
-        self.progress.changes += 1;
+        self.kernel.progress.changes += 1;
         Ok(Action::Return(0))
     }
 
@@ -166,7 +103,7 @@ impl Stepper {
         argument: u64,
     ) -> Result<i32, Errno> {
         let caller = self.ipc_caller();
-        let set = self.semaphores.sets.get_mut(&id).ok_or(Errno::INVAL)?;
+        let set = self.kernel.semaphores.sets.get_mut(&id).ok_or(Errno::INVAL)?;
         let count = set.values.len();
         assert_eq!(set.changers.len(), count);
         match command {
@@ -196,8 +133,8 @@ impl Stepper {
                 return Ok(0);
             }
             libc::IPC_RMID => {
-                self.semaphores.sets.remove(&id);
-                self.progress.changes += 1;
+                self.kernel.semaphores.sets.remove(&id);
+                self.kernel.progress.changes += 1;
                 return Ok(0);
             }
             libc::SETVAL if index < count => vec![(index, argument as i32)],
@@ -213,18 +150,14 @@ impl Stepper {
         }
         for (index, value) in values {
             set.values[index] = value;
-            set.changers[index] = self.ids.shown(call.process);
+            set.changers[index] = self.kernel.ids.shown(call.process);
             set.undo.retain(|&(_, other), _| other != index);
         }
-        self.progress.changes += 1;
+        self.kernel.progress.changes += 1;
         Ok(0)
     }
 }
 
 const SEM_UNDO: i32 = 0x1000;
 const IPC_64: i32 = 0x100;
-// The defaults of Linux.
-const VALUE_MAX: i32 = 32_767;
-const COUNT_MAX: usize = 32_000;
 const OPERATIONS_MAX: u64 = 500;
-const SETS_MAX: usize = 4096;

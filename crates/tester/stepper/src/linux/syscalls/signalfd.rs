@@ -6,44 +6,25 @@ use std::rc::Rc;
 use libc::POLLIN;
 
 use super::transfers::{Transfer, total};
-use super::{Action, Call};
-use crate::host::ProcessIds as _;
+use super::{Action, Call, Syscall};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::{File, SignalFile};
 use crate::linux::kernel::signals::Info;
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn open_signal_file(&mut self, call: &Call, mask_address: u64) -> Result<Action, Errno> {
-        self.shared.charge_work();
+        self.kernel.shared.charge_work();
         let [mask] = call.tracee.read_words(mask_address)?;
-        let Some(number @ 0..) = self.complete(call) else { return Ok(Action::Resume) };
-        if let Some(File::Signals(signals)) = self.descriptors.emulated(call.process, number as i32) {
+        let Some(number @ 0..) = self.kernel.complete(call) else { return Ok(Action::Resume) };
+        if let Some(File::Signals(signals)) = self.kernel.descriptors.emulated(call.process, number as i32) {
             signals.mask.set(mask);
         } else {
             let signals = SignalFile { mask: mask.into(), readers: RefCell::default() };
-            self.descriptors.set(call.process, number as i32, Some(File::Signals(Rc::new(signals))));
+            self.kernel.descriptors.set(call.process, number as i32, Some(File::Signals(Rc::new(signals))));
         }
-        self.signals.note_signal_file(self.task().process);
-        self.update_signal_files();
+        self.kernel.signals.note_signal_file(self.kernel.task().process);
+        self.kernel.update_signal_files();
         Ok(Action::Resume)
-    }
-
-    pub(crate) fn update_signal_files(&self) {
-        if !self.signals.uses_signal_files() {
-            return;
-        }
-        for process in self.processes.tracees() {
-            for (_, file) in self.descriptors.of(process) {
-                let File::Signals(signals) = file else { continue };
-                let id = self.ids.shown(process);
-                if self.slots_of(id).any(|slot| self.signals.pending(slot) & signals.mask.get() != 0) {
-                    signals.readers.borrow_mut().insert(process, self.signals.wakes(id));
-                } else {
-                    signals.readers.borrow_mut().remove(&process);
-                }
-            }
-        }
     }
 
     /// Takes as many signals as fit.
@@ -52,13 +33,14 @@ impl Stepper {
         transfer: &Transfer<'_>,
         signals: Rc<SignalFile>,
     ) -> Result<Action, Errno> {
-        self.shared.charge_poll();
+        self.kernel.shared.charge_poll();
         let buffers = transfer.buffers()?;
         let count_max = total(&buffers) / INFO_BYTES;
         if count_max == 0 {
             return Err(Errno::INVAL);
         }
-        let pending = std::iter::from_fn(|| self.signals.take(self.current, signals.mask.get()));
+        let pending =
+            std::iter::from_fn(|| self.kernel.signals.take(self.kernel.current, signals.mask.get()));
         let bytes: Vec<u8> = pending.take(count_max).flat_map(encode).flat_map(i32::to_ne_bytes).collect();
         if bytes.is_empty() {
             signals.readers.borrow_mut().remove(&transfer.call.process);

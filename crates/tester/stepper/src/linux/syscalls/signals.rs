@@ -2,10 +2,9 @@
 
 use libc::{EPERM, ESRCH, SI_TKILL, SI_USER, SIGSEGV};
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::call;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::arch;
 use crate::linux::kernel::signals::{Handler, Info, Stack};
 use crate::linux::kernel::threads::{Until, Wait};
@@ -39,30 +38,7 @@ impl SignalWait {
     }
 }
 
-impl Stepper {
-    /// Sends SIGTERM to the program's main processes, which are left to stop their children. A shell without
-    /// a trap would not do that, so its children get the signal too. In a container, only the first process
-    /// gets it.
-    pub fn terminate(&mut self) {
-        self.input(Self::send_termination);
-    }
-
-    fn send_termination(&mut self) {
-        if self.has_root() {
-            return self.signal(libc::SIGTERM);
-        }
-        let is_wrapper = |id: i32| {
-            let process = &self.processes[&id];
-            let program = std::fs::read_link(process.tracee.proc_path("exe")).unwrap_or_default();
-            SHELLS.iter().any(|shell| program.ends_with(shell))
-                && !self.signals.handler(id, libc::SIGTERM).is_set()
-        };
-        let is_main = |id: &i32| self.processes.ancestors(*id).all(is_wrapper);
-        for id in self.processes.ids().filter(is_main).collect::<Vec<_>>() {
-            self.post(id, None, Info::of_process(libc::SIGTERM, SI_USER, (1, self.processes[&id].user), 0));
-        }
-    }
-
+impl Syscall<'_> {
     /// `given` is the address of a `siginfo_t`, or 0.
     pub(super) fn send_signal(
         &mut self,
@@ -71,8 +47,8 @@ impl Stepper {
         signal: i32,
         given: u64,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        let own = self.task().process;
+        self.kernel.shared.clock.spend(TICK_NS);
+        let own = self.kernel.task().process;
         let (target, thread) = match receiver {
             Receiver::Processes(id) => (id, None),
             Receiver::Thread(process, id) => (process, Some(id)),
@@ -84,7 +60,7 @@ impl Stepper {
         let mut info = Info::of_process(
             signal,
             if thread.is_some() { SI_TKILL } else { SI_USER },
-            (own, self.process().user),
+            (own, self.kernel.process().user),
             0,
         );
         if given != 0 {
@@ -95,30 +71,32 @@ impl Stepper {
         }
         let mut receivers: Vec<_> = if let Some(thread) = thread {
             let found =
-                self.tasks.iter().find(|(_, it)| it.id == thread && [0, it.process].contains(&target));
+                self.kernel.tasks.iter().find(|(_, it)| it.id == thread && [0, it.process].contains(&target));
             let (&slot, task) = found.ok_or(Errno(ESRCH))?;
             vec![(task.process, Some(slot))]
         } else {
-            self.processes.receivers(own, target)?.into_iter().map(|id| (id, None)).collect()
+            self.kernel.processes.receivers(own, target)?.into_iter().map(|id| (id, None)).collect()
         };
         let refused = receivers.extract_if(.., |&mut (id, _)| !self.may_signal(id, signal)).count();
         if refused > 0 && receivers.is_empty() && target != -1 {
             return Err(Errno::PERM);
         }
         for (id, slot) in receivers.into_iter().filter(|_| signal != 0) {
-            self.post(id, slot, info);
+            self.kernel.post(id, slot, info);
         }
         // A thread that gets a signal runs first.
         Ok(self.suspend(Phase::RETURNING, 0, 0))
     }
 
     fn may_signal(&self, id: i32, signal: i32) -> bool {
-        let Some(own) = self.task().credentials.as_ref().filter(|_| id != self.task().process) else {
+        let Some(own) = self.kernel.task().credentials.as_ref().filter(|_| id != self.kernel.task().process)
+        else {
             return true;
         };
-        let target = &self.processes[&id];
-        own.may_signal(&self.credentials_of(target.tracee))
-            || signal == libc::SIGCONT && target.relations().session == self.process().relations().session
+        let target = &self.kernel.processes[&id];
+        own.may_signal(&self.kernel.credentials_of(target.tracee))
+            || signal == libc::SIGCONT
+                && target.relations().session == self.kernel.process().relations().session
     }
 
     pub(super) fn set_handler(
@@ -129,28 +107,28 @@ impl Stepper {
         old: u64,
         size: u64,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let id = self.task().process;
+        self.kernel.shared.charge_file_call();
+        let id = self.kernel.task().process;
         if !(1..=64).contains(&signal)
             || size != 8
             || new != 0 && matches!(signal, libc::SIGKILL | libc::SIGSTOP)
         {
             return Err(Errno::INVAL);
         }
-        let before = self.signals.handler(self.task().process, signal);
+        let before = self.kernel.signals.handler(self.kernel.task().process, signal);
         if new != 0 {
             let [address, flags, restorer, mask] = call.tracee.read_words(new)?;
             let handler =
                 Handler { address, flags: flags & KNOWN_FLAGS, restorer, mask: mask & !UNBLOCKABLE };
-            self.signals.set_handler(id, signal, handler);
+            self.kernel.signals.set_handler(id, signal, handler);
         }
         call.tracee.write_words(old, &[before.address, before.flags, before.restorer, before.mask])?;
         Ok(Action::Return(0))
     }
 
     pub(super) fn set_signal_stack(&mut self, call: &Call, new: u64, old: u64) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let before = self.task().stack;
+        self.kernel.shared.charge_file_call();
+        let before = self.kernel.task().stack;
         let pointer = *call::sp(&mut { call.registers });
         if new != 0 {
             let words @ [_, flags, bytes] = call.tracee.read_words(new)?;
@@ -161,46 +139,46 @@ impl Stepper {
             } else if flags as i32 & libc::SS_DISABLE == 0 && bytes < libc::MINSIGSTKSZ as u64 {
                 return Err(Errno(libc::ENOMEM));
             }
-            self.task_mut().stack = Stack::of(words);
+            self.kernel.task_mut().stack = Stack::of(words);
         }
         call.tracee.write_words(old, &before.words(pointer)).map(|()| Action::Return(0))
     }
 
     pub(super) fn list_pending_signals(&self, call: &Call, address: u64) -> Result<Action, Errno> {
-        self.shared.charge_poll();
-        let set = self.signals.pending(self.current) & self.shared.thread().mask.get();
+        self.kernel.shared.charge_poll();
+        let set = self.kernel.signals.pending(self.kernel.current) & self.kernel.shared.thread().mask.get();
         call.tracee.write_words(address, &[set]).map(|()| Action::Return(0))
     }
 
     pub(super) fn leave_handler(&mut self, call: &Call) -> Action {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         let mut registers = call.registers;
         let Ok((mask, stack)) = arch::pop_frame(call.tracee, &mut registers) else {
-            self.kill_process(self.task().process, SIGSEGV);
+            self.kernel.kill_process(self.kernel.task().process, SIGSEGV);
             return Action::Yield;
         };
-        self.shared.thread().mask.set(mask & !UNBLOCKABLE);
-        if !self.task().stack.contains(*call::sp(&mut { call.registers })) {
-            self.task_mut().stack = Stack::of(stack);
+        self.kernel.shared.thread().mask.set(mask & !UNBLOCKABLE);
+        if !self.kernel.task().stack.contains(*call::sp(&mut { call.registers })) {
+            self.kernel.task_mut().stack = Stack::of(stack);
         }
         Action::Jump(Box::new(registers))
     }
 
     pub(super) fn pause(&self, call: &Call) -> Action {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         call.wait(Until::Signal(0), None)
     }
 
     /// Handles `rt_sigsuspend`.
     pub(super) fn pause_with_mask(&self, call: &Call, address: u64) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let [mask] = call.tracee.read_words(address)?;
         let wait = Wait { mask: Some(mask & !UNBLOCKABLE), ..Wait::new(call, Until::Signal(0), None) };
         Ok(Action::Wait(Box::new(wait)))
     }
 
     pub(super) fn wait_for_signal(&self, call: &Call) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let SignalWait { set, timeout, .. } = SignalWait::of(call);
         let [set] = call.tracee.read_words(set)?;
         let timeout_ns = (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
@@ -209,13 +187,12 @@ impl Stepper {
 
     /// Ends an `rt_sigtimedwait` that no handler has interrupted.
     pub(super) fn accept_signal(&mut self, call: &Call, set: u64) -> Result<Action, Errno> {
-        let info = self.signals.take(self.current, set).ok_or(Errno::AGAIN)?;
+        let info = self.kernel.signals.take(self.kernel.current, set).ok_or(Errno::AGAIN)?;
         call.tracee
             .write_words(SignalWait::of(call).info, &info.words())
             .map(|()| Action::Return(info.signal().into()))
     }
 }
 
-const SHELLS: [&str; 4] = ["sh", "dash", "bash", "busybox"];
 /// Linux clears the flags of `sigaction` that it does not know.
 const KNOWN_FLAGS: u64 = 0xdc00_0807;

@@ -6,14 +6,13 @@ use std::rc::Rc;
 
 use libc::{AF_INET, AF_INET6, AF_NETLINK, AF_UNIX, POLLERR, POLLHUP, POLLIN, POLLOUT, c_int};
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::Notice;
 use crate::host::ProcessIds as _;
 use crate::host::network::check_privilege;
 use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::interfaces::Interface;
 use crate::linux::kernel::open_files::{File, Socket, netlink_address};
 use crate::linux::kernel::threads::{Interest, Until};
@@ -32,7 +31,7 @@ pub(super) enum SocketOperation {
     ShowPeer,
 }
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn socket(
         &mut self,
         call: &Call,
@@ -40,16 +39,16 @@ impl Stepper {
         kind: c_int,
         protocol: c_int,
     ) -> Result<Action, Errno> {
-        if !self.is_server && (family == AF_UNIX || !self.observers.need_sockets()) {
+        if !self.kernel.is_server && (family == AF_UNIX || !self.kernel.observers.need_sockets()) {
             if family == AF_UNIX {
                 // The C library tries to reach a name service daemon over a Unix socket. If that fails, it
                 // reads the files itself.
-                self.shared.charge_file_call();
+                self.kernel.shared.charge_file_call();
                 return Err(Errno(libc::EAFNOSUPPORT));
             }
             return self.refuse("opens a network socket", libc::EAFNOSUPPORT);
         }
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let protocol = match (family, kind & !FLAGS, protocol) {
             (AF_UNIX, ..) => return Ok(self.create_unix_socket(call, kind)),
             (AF_INET | AF_INET6, libc::SOCK_STREAM, 0 | libc::IPPROTO_TCP) => Protocol::Tcp,
@@ -63,13 +62,13 @@ impl Stepper {
             (AF_INET | AF_INET6 | AF_NETLINK, ..) => return Err(Errno(libc::EPROTONOSUPPORT)),
             _ => return Err(Errno(libc::EAFNOSUPPORT)),
         };
-        let stack = Rc::clone(&self.stack);
+        let stack = Rc::clone(&self.kernel.net);
         let id = stack.network().open(protocol, family == AF_INET6)?;
         let is_blocking = Cell::new(kind & libc::SOCK_NONBLOCK == 0);
         let options = RefCell::default();
         let socket = Socket { id, stack, family, protocol, is_blocking, options };
         let Some(number) = self.open_placeholder(call, kind) else { return Ok(Action::Resume) };
-        self.descriptors.set(call.process, number, Some(File::Socket(Rc::new(socket))));
+        self.kernel.descriptors.set(call.process, number, Some(File::Socket(Rc::new(socket))));
         Ok(Action::Resume)
     }
 
@@ -80,10 +79,12 @@ impl Stepper {
         operation: SocketOperation,
     ) -> Result<Action, Errno> {
         match operation {
-            SocketOperation::Bind | SocketOperation::Listen(_) => self.shared.clock.spend(TICK_NS),
-            SocketOperation::Connect if self.socket_of(call, fd).is_some() => self.shared.charge_work(),
-            SocketOperation::Connect => self.shared.charge_poll(),
-            _ => self.shared.charge_file_call(),
+            SocketOperation::Bind | SocketOperation::Listen(_) => self.kernel.shared.clock.spend(TICK_NS),
+            SocketOperation::Connect if self.socket_of(call, fd).is_some() => {
+                self.kernel.shared.charge_work()
+            }
+            SocketOperation::Connect => self.kernel.shared.charge_poll(),
+            _ => self.kernel.shared.charge_file_call(),
         }
         let Some(socket) = self.socket_of(call, fd) else {
             return self.control_unix_socket(call, fd, operation);
@@ -95,11 +96,13 @@ impl Stepper {
         };
         let is_netlink = socket.family == AF_NETLINK;
         match operation {
-            SocketOperation::ShowName if is_netlink => store(&netlink_address(self.ids.shown(call.process)))?,
+            SocketOperation::ShowName if is_netlink => {
+                store(&netlink_address(self.kernel.ids.shown(call.process)))?
+            }
             _ if is_netlink => {}
             SocketOperation::Bind => {
                 let address = socket.decode(&given_address(call)?, false)?;
-                if self.interfaces.iter().all(Interface::is_loopback) {
+                if self.kernel.interfaces.iter().all(Interface::is_loopback) {
                     check_privilege(address)?;
                 }
                 network.bind(id, address)?;
@@ -125,13 +128,13 @@ impl Stepper {
         let action = self.connect(call, Rc::clone(socket));
         let is_refused = matches!(action, Ok(Action::Wait(_)) | Err(Errno::INPROGRESS))
             && socket.status().state == State::Closed;
-        let now_ns = self.shared.clock.now();
+        let now_ns = self.kernel.shared.clock.now();
         let delay_ns =
-            address.to_inet().filter(|_| is_refused).map_or(0, |it| self.redials.refuse(it, now_ns));
+            address.to_inet().filter(|_| is_refused).map_or(0, |it| self.kernel.redials.refuse(it, now_ns));
         if delay_ns == 0 {
             return action;
         }
-        self.notice(Notice::Slowed("dials a closed port in a loop without a pause".to_owned()));
+        self.kernel.notice(Notice::Slowed("dials a closed port in a loop without a pause".to_owned()));
         let Err(Errno(errno)) = action.and_then(|_| self.connect(call, Rc::clone(socket))) else {
             unreachable!("a blocking call reports the refusal when it is repeated")
         };
@@ -155,7 +158,7 @@ impl Stepper {
         if let Some(listener) = self.socket_of(call, fd) {
             return self.accept_connection(call, listener);
         }
-        let listener = self.unix_socket_of(call, fd).inspect_err(|_| self.shared.charge_poll())?;
+        let listener = self.unix_socket_of(call, fd).inspect_err(|_| self.kernel.shared.charge_poll())?;
         self.accept_unix(call, listener)
     }
 
@@ -164,10 +167,10 @@ impl Stepper {
         let is_listening = listener.status().state == State::Listen;
         if flags & !FLAGS != 0 || !is_listening || listener.events() & POLLIN == 0 {
             if is_listening && listener.is_blocking.get() && flags & !FLAGS == 0 {
-                self.shared.clock.spend(TICK_NS);
+                self.kernel.shared.clock.spend(TICK_NS);
                 return Ok(self.wait_on_socket(call, listener, POLLIN, 0));
             }
-            self.shared.charge_poll();
+            self.kernel.shared.charge_poll();
             let is_invalid = flags & !FLAGS != 0;
             return if is_invalid {
                 Err(Errno::INVAL)
@@ -175,7 +178,7 @@ impl Stepper {
                 listener.network().accept(listener.id).and(Err(Errno::AGAIN))
             };
         }
-        self.shared.charge_work();
+        self.kernel.shared.charge_work();
         let buffer = AddressBuffer::of(call)?.pop();
         // Without a free descriptor, the connection stays in the queue.
         let Some(number) = self.open_placeholder(call, flags) else { return Ok(Action::Resume) };
@@ -189,13 +192,13 @@ impl Stepper {
         if let Some(buffer) = buffer {
             let _ = buffer.store(call.tracee, &socket.encode(socket.status().peer));
         }
-        self.descriptors.set(call.process, number, Some(File::Socket(Rc::new(socket))));
+        self.kernel.descriptors.set(call.process, number, Some(File::Socket(Rc::new(socket))));
         Ok(Action::Resume)
     }
 
     /// The network socket behind one of the caller's descriptors.
     pub(super) fn socket_of(&self, call: &Call, fd: c_int) -> Option<Rc<Socket>> {
-        self.descriptors.socket(call.process, fd)
+        self.kernel.descriptors.socket(call.process, fd)
     }
 
     /// Holds a call until the socket has one of the events, or its timeout for them has passed. The call has
@@ -217,7 +220,7 @@ impl Stepper {
     /// Ends a call by creating a placeholder. Returns its number, unless the call has failed.
     pub(super) fn open_placeholder(&mut self, call: &Call, flags: c_int) -> Option<c_int> {
         let kind = (libc::SOCK_STREAM | flags & FLAGS) as u64;
-        let number = self.run_instead(call, libc::SYS_socket, [AF_UNIX as u64, kind, 0, 0, 0, 0])?;
+        let number = self.kernel.run_instead(call, libc::SYS_socket, [AF_UNIX as u64, kind, 0, 0, 0, 0])?;
         (number >= 0).then_some(number as c_int)
     }
 }

@@ -14,7 +14,7 @@ use libc::*;
 
 use super::requests::Request;
 use super::transfers::{self, Transfer};
-use super::{Action, Call, names, proc, status};
+use super::{Action, Call, Syscall, names, proc, status};
 use crate::EPOCH_NS;
 use crate::files::attributes::Status;
 use crate::files::inode::{Attributes, Caller, Kind};
@@ -22,9 +22,7 @@ use crate::host::filter::{self, Rule};
 use crate::host::paths::Target;
 use crate::host::tracee::Errno;
 use crate::host::view::{Resolved, bytes};
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::File;
-use crate::linux::kernel::signals::Info;
 use crate::linux::kernel::terminals::discipline::Termios;
 use crate::linux::kernel::terminals::{Control, End, HAS_INPUT, SLAVE_MAJOR};
 use crate::linux::kernel::threads::{Interest, Until};
@@ -36,9 +34,11 @@ pub(super) enum Device {
     Slave(u32),
 }
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn terminal_of(&self, call: &Call, number: c_int) -> Option<Rc<End>> {
-        let File::Terminal(end) = self.descriptors.emulated(call.process, number)? else { return None };
+        let File::Terminal(end) = self.kernel.descriptors.emulated(call.process, number)? else {
+            return None;
+        };
         Some(Rc::clone(end))
     }
 
@@ -51,14 +51,17 @@ impl Stepper {
             return str::from_utf8(name).ok()?.parse().ok().map(Device::Slave);
         }
         let (owner, number) = proc::linked_descriptor(call, &file.real)?;
-        let File::Terminal(end) = self.descriptors.emulated(owner, number)? else { return None };
+        let File::Terminal(end) = self.kernel.descriptors.emulated(owner, number)? else { return None };
         Some(Device::of(end))
     }
 
     /// What /dev/tty stands for.
     pub(super) fn controlling_terminal(&self) -> Result<Device, Errno> {
-        let (number, _) =
-            self.terminals.of_session(self.process().relations().session).ok_or(Errno(ENXIO))?;
+        let (number, _) = self
+            .kernel
+            .terminals
+            .of_session(self.kernel.process().relations().session)
+            .ok_or(Errno(ENXIO))?;
         Ok(Device::Slave(number))
     }
 
@@ -72,8 +75,8 @@ impl Stepper {
             return Err(Errno::NOTDIR);
         }
         let end = Rc::new(match device {
-            Device::Master => self.terminals.open_master(flags & O_ACCMODE),
-            Device::Slave(number) => self.terminals.open_slave(number, flags & O_ACCMODE),
+            Device::Master => self.kernel.terminals.open_master(flags & O_ACCMODE),
+            Device::Slave(number) => self.kernel.terminals.open_slave(number, flags & O_ACCMODE),
         }?);
         self.stop_at_ioctl(call)?;
         if let Some(number) = self.open_placeholder(call, flags) {
@@ -81,17 +84,18 @@ impl Stepper {
                 // The `open` also succeeds for a caller that cannot take control.
                 let _ = self.take_control(&end);
             }
-            self.descriptors.set(call.process, number, Some(File::Terminal(end)));
+            self.kernel.descriptors.set(call.process, number, Some(File::Terminal(end)));
         }
         Ok(Action::Resume)
     }
 
     /// Runtimes ask whether each file is a terminal. Only a process that may have one stops for that.
     pub(super) fn stop_at_ioctl(&mut self, call: &Call) -> Result<(), Errno> {
-        if !self.process().stops_at_ioctl {
-            self.host
+        if !self.kernel.process().stops_at_ioctl {
+            self.kernel
+                .interceptor
                 .add_filter(call, &filter::assemble([(SYS_ioctl, Rule::Stop)].into_iter(), Rule::Allow))?;
-            self.process_mut().stops_at_ioctl = true;
+            self.kernel.process_mut().stops_at_ioctl = true;
         }
         Ok(())
     }
@@ -113,7 +117,8 @@ impl Stepper {
         let (name, mode, number) = match device {
             Device::Master => ("/dev/ptmx".to_owned(), 0o666, (5, 2)),
             Device::Slave(it)
-                if target.file.shown.starts_with("/dev") && !self.terminals.numbers().contains(&it) =>
+                if target.file.shown.starts_with("/dev")
+                    && !self.kernel.terminals.numbers().contains(&it) =>
             {
                 return Some(Err(Errno::NOENT));
             }
@@ -126,7 +131,7 @@ impl Stepper {
             Request::ReadLink(..) => Err(Errno::INVAL),
             Request::Status { .. } if is_link && flags & AT_SYMLINK_NOFOLLOW != 0 => return None,
             Request::Status { buffer, is_extended } => {
-                let owner = Caller { now_ns: EPOCH_NS.into(), ..self.host.caller.clone() };
+                let owner = Caller { now_ns: EPOCH_NS.into(), ..self.kernel.interceptor.caller.clone() };
                 let status = Status {
                     device: DEVPTS_DEVICE,
                     inode: proc::generated_inode(Path::new(&name)),
@@ -152,7 +157,7 @@ impl Stepper {
     }
 
     pub(super) fn read_terminal(&mut self, transfer: &Transfer<'_>, end: Rc<End>) -> Result<Action, Errno> {
-        self.shared.charge_poll();
+        self.kernel.shared.charge_poll();
         check_transfer(transfer, end.access != O_WRONLY)?;
         let buffers = transfer.buffers()?;
         let capacity = transfers::total(&buffers);
@@ -163,7 +168,7 @@ impl Stepper {
         let settings = end.terminal().discipline.settings();
         let awaited = if is_blocking && capacity >= settings.read_bytes_min() { POLLIN } else { HAS_INPUT };
         if end.events() & awaited != 0 {
-            self.shared.note_progress();
+            self.kernel.shared.note_progress();
             let bytes = end.read(capacity);
             let mut rest = &bytes[..];
             for (address, length) in buffers {
@@ -188,7 +193,7 @@ impl Stepper {
 
     /// A blocking write waits until there is some room, and then writes everything.
     pub(super) fn write_terminal(&mut self, transfer: &Transfer<'_>, end: Rc<End>) -> Result<Action, Errno> {
-        self.shared.charge_poll();
+        self.kernel.shared.charge_poll();
         check_transfer(transfer, end.access != O_RDONLY)?;
         let is_blocking = self.file_of(transfer.call, transfer.fd)?.0.is_blocking();
         let room = end.room_bytes();
@@ -197,10 +202,10 @@ impl Stepper {
         } else if room == 0 {
             return self.retry_when(transfer.call, File::Terminal(end), POLLOUT, is_blocking);
         }
-        self.shared.note_progress();
+        self.kernel.shared.note_progress();
         let bytes = transfer.gather(if is_blocking { usize::MAX } else { room })?;
         for signal in end.write(&bytes) {
-            self.signal_foreground(&end, signal);
+            self.kernel.signal_foreground(&end, signal);
         }
         Ok(Action::Return(bytes.len() as i64))
     }
@@ -234,7 +239,7 @@ impl Stepper {
             TIOCGWINSZ => call.tracee.write(argument, &end.terminal().size.to_ne_bytes())?,
             TIOCSWINSZ => {
                 let [size] = call.tracee.read_words(argument)?;
-                self.resize_terminal(end, size);
+                self.kernel.resize_terminal(end, size);
             }
             FIONREAD => store(end.unread_bytes() as u32)?,
             // Output reaches the other end at once, and the only discipline has the number 0.
@@ -271,27 +276,12 @@ impl Stepper {
         Ok(Action::Return(0))
     }
 
-    /// Signals the sessions that have lost their terminal or their leader.
-    pub(crate) fn report_hangups(&mut self) {
-        if self.terminals.is_empty() {
-            return;
-        }
-        for control in self.terminals.take_hangups(|id| self.processes.get(id).is_some()) {
-            if let Some(leader) = self.processes.get_mut(control.session) {
-                leader.hung_up_group = Some(control.foreground);
-                self.post(control.session, None, Info::new(SIGHUP, SI_KERNEL, [0; 4]));
-            } else {
-                self.signal_group(control.foreground, SIGHUP);
-            }
-        }
-    }
-
     fn take_control(&self, end: &End) -> Result<(), Errno> {
-        let own = self.process().relations();
-        let current = self.terminals.of_session(own.session);
+        let own = self.kernel.process().relations();
+        let current = self.kernel.terminals.of_session(own.session);
         let mut terminal = end.terminal();
         match current {
-            _ if own.session != self.task().process => return Err(Errno::PERM),
+            _ if own.session != self.kernel.task().process => return Err(Errno::PERM),
             Some((number, _)) if number == end.number => {}
             None if terminal.control.is_none() => {
                 terminal.control = Some(Control { session: own.session, foreground: own.group });
@@ -303,7 +293,7 @@ impl Stepper {
 
     fn control_jobs(&mut self, call: &Call, end: &End, request: Ioctl, address: u64) -> Result<(), Errno> {
         let store = |id: i32| call.tracee.write(address, &id.to_ne_bytes());
-        let session = self.process().relations().session;
+        let session = self.kernel.process().relations().session;
         let control = end.terminal().control;
         let is_own = control.is_some_and(|it| it.session == session);
         match request {
@@ -311,42 +301,21 @@ impl Stepper {
             TIOCGSID if is_own || end.is_master => store(control.ok_or(Errno(ENOTTY))?.session)?,
             TIOCSPGRP if is_own => {
                 let foreground = i32::try_from(call.tracee.read_u32(address)?).map_err(|_| Errno::INVAL)?;
-                let member = self.processes.members(foreground).next().unwrap_or(foreground);
-                if self.processes.relations(member)?.session != session {
+                let member = self.kernel.processes.members(foreground).next().unwrap_or(foreground);
+                if self.kernel.processes.relations(member)?.session != session {
                     return Err(Errno::PERM);
                 }
                 end.terminal().control = Some(Control { session, foreground });
             }
             // Any other member keeps the terminal until it starts a session of its own.
-            TIOCNOTTY if is_own && session != self.task().process => {}
+            TIOCNOTTY if is_own && session != self.kernel.task().process => {}
             TIOCNOTTY if is_own => {
-                self.signal_foreground(end, SIGHUP);
+                self.kernel.signal_foreground(end, SIGHUP);
                 end.terminal().control = None;
             }
             _ => return Err(Errno(ENOTTY)),
         }
         Ok(())
-    }
-
-    /// `size` is a `struct winsize`.
-    pub(crate) fn resize_terminal(&mut self, end: &End, size: u64) {
-        let old = std::mem::replace(&mut end.terminal().size, size);
-        if old != size {
-            self.signal_foreground(end, SIGWINCH);
-        }
-    }
-
-    pub(crate) fn signal_foreground(&mut self, end: &End, signal: c_int) {
-        let control = end.terminal().control;
-        if let Some(control) = control {
-            self.signal_group(control.foreground, signal);
-        }
-    }
-
-    fn signal_group(&mut self, group: i32, signal: c_int) {
-        for id in self.processes.members(group).collect::<Vec<_>>() {
-            self.post(id, None, Info::new(signal, SI_KERNEL, [0; 4]));
-        }
     }
 }
 

@@ -3,12 +3,10 @@
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::File;
-use crate::linux::kernel::signals::bit;
-use crate::linux::kernel::timers::{Event, Expiry, Now, Timer};
+use crate::linux::kernel::timers::{Event, Timer};
 use crate::shared::clock::{Layout, SECOND_NS, TICK_NS};
 
 /// How a call names a timer.
@@ -20,52 +18,22 @@ pub(super) enum TimerName {
     File(RawFd),
 }
 
-impl Stepper {
-    pub(crate) fn next_timer(&self, stays_busy: bool) -> Option<u64> {
-        self.timers.next_deadline(self.now(), stays_busy)
-    }
-
-    pub(crate) fn fire_timers(&mut self) {
-        loop {
-            let slot_of = |process: i32, thread: Option<i32>| {
-                let mut tasks = self.tasks.iter().filter(|(_, task)| task.process == process);
-                tasks.find(|(_, task)| thread.is_none_or(|id| task.id == id)).map(|(&slot, _)| slot)
-            };
-            let can_receive = |process, event: Event| {
-                slot_of(process, event.thread)
-                    .is_some_and(|slot| self.signals.pending(slot) & bit(event.signal) == 0)
-            };
-            match self.timers.fire_next(self.now(), can_receive) {
-                Some(Expiry::Signal { process, thread, info }) => {
-                    let slot = thread.and(slot_of(process, thread));
-                    self.post(process, slot, info);
-                }
-                Some(Expiry::File { file, count }) => {
-                    if let Err(error) = file.set_expirations(count) {
-                        self.fail(format!("cannot emulate timerfd: {error}"));
-                    }
-                    self.touch_files();
-                }
-                None => return,
-            }
-        }
-    }
-
+impl Syscall<'_> {
     pub(super) fn update_unread_timer(&mut self, call: &Call, fd: RawFd) {
-        let now_ns = self.shared.clock.now();
+        let now_ns = self.kernel.shared.clock.now();
         if let Ok(timer) = self.timer_of(call, TimerName::File(fd)) {
             timer.catch_up(now_ns);
         }
     }
 
     pub(super) fn show_overrun(&mut self, call: &Call, id: i32) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         Ok(Action::Return(self.timer_of(call, TimerName::Posix(id))?.overrun() as i64))
     }
 
     pub(super) fn delete_timer(&mut self, _: &Call, id: i32) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        self.timers.remove_posix(self.task().process, id).map(|()| Action::Return(0))
+        self.kernel.shared.clock.spend(TICK_NS);
+        self.kernel.timers.remove_posix(self.kernel.task().process, id).map(|()| Action::Return(0))
     }
 
     /// Takes a timer's setting from the address `new`, and stores the previous one at `old`. Either may be
@@ -78,9 +46,9 @@ impl Stepper {
         new: u64,
         old: u64,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         let layout = if let TimerName::Interval(_) = name { Layout::Timeval } else { Layout::Timespec };
-        let now = self.now();
+        let now = self.kernel.now();
         let timer = self.timer_of(call, name)?;
         let now_ns = timer.read_clock(now);
         let previous = [layout.encode(timer.interval_ns()), layout.encode(timer.remaining(now_ns))];
@@ -90,11 +58,11 @@ impl Stepper {
             let timer_clock = timer.clock();
             let due_ns = match timer_clock {
                 _ if flags & libc::TIMER_ABSTIME as u64 == 0 => now_ns + value_ns,
-                Some(clock) => value_ns.saturating_sub(self.shared.clock.origin(clock)?),
+                Some(clock) => value_ns.saturating_sub(self.kernel.shared.clock.origin(clock)?),
                 None => value_ns,
             };
             if value_ns > 0 && timer_clock.is_none() {
-                self.note_cpu_timer();
+                self.kernel.note_cpu_timer();
             }
             self.timer_of(call, name)?.set((value_ns > 0).then_some(due_ns), interval_ns);
         }
@@ -102,10 +70,10 @@ impl Stepper {
     }
 
     pub(super) fn alarm(&mut self, _: &Call, seconds: u32) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        let now_ns = self.shared.clock.now();
+        self.kernel.shared.clock.spend(TICK_NS);
+        let now_ns = self.kernel.shared.clock.now();
         let seconds = u64::from(seconds);
-        let timer = self.timers.alarm(self.task().process, libc::ITIMER_REAL)?;
+        let timer = self.kernel.timers.alarm(self.kernel.task().process, libc::ITIMER_REAL)?;
         let remaining = timer.remaining(now_ns).div_ceil(SECOND_NS);
         timer.set((seconds > 0).then(|| now_ns + seconds * SECOND_NS), 0);
         Ok(Action::Return(remaining as i64))
@@ -118,17 +86,17 @@ impl Stepper {
         event: u64,
         id_address: u64,
     ) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        self.shared.clock.read(clock)?;
-        let clock = self.shared.clock.origin(clock).ok().map(|_| clock);
-        let process = self.task().process;
-        let id = self.timers.free_id(process)?;
+        self.kernel.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.read(clock)?;
+        let clock = self.kernel.shared.clock.origin(clock).ok().map(|_| clock);
+        let process = self.kernel.task().process;
+        let id = self.kernel.timers.free_id(process)?;
         let event = match event {
             0 => Some(Event { signal: libc::SIGALRM, thread: None, value: id as u64 }),
             address => self.decode_event(call.tracee.read_words(address)?)?,
         };
         call.tracee.write(id_address, &id.to_le_bytes())?;
-        self.timers.add_posix(process, id, clock, event);
+        self.kernel.timers.add_posix(process, id, clock, event);
         Ok(Action::Return(0))
     }
 
@@ -139,7 +107,9 @@ impl Stepper {
             return Ok(None);
         }
         let thread = (method == libc::SIGEV_THREAD_ID).then_some(thread as i32);
-        let is_own = |id| self.slots_of(self.task().process).any(|slot| self.tasks[&slot].id == id);
+        let is_own = |id| {
+            self.kernel.slots_of(self.kernel.task().process).any(|slot| self.kernel.tasks[&slot].id == id)
+        };
         if !(1..=64).contains(&signal) || !thread.is_none_or(is_own) {
             return Err(Errno::INVAL);
         }
@@ -147,28 +117,24 @@ impl Stepper {
     }
 
     pub(super) fn create_file_timer(&mut self, call: &Call, clock: i32) -> Result<Action, Errno> {
-        self.shared.clock.spend(TICK_NS);
-        self.shared.clock.origin(clock)?;
-        let number = self.host.attempt(call, call.arguments())? as RawFd;
+        self.kernel.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.origin(clock)?;
+        let number = self.kernel.interceptor.attempt(call, call.arguments())? as RawFd;
         let file = Rc::new(self.descriptor(call, number)?);
-        self.timers.add_file(self.task().process, &file, clock);
-        self.descriptors.set(call.process, number, Some(File::Timer(file)));
+        self.kernel.timers.add_file(self.kernel.task().process, &file, clock);
+        self.kernel.descriptors.set(call.process, number, Some(File::Timer(file)));
         Ok(Action::Return(number.into()))
     }
 
     fn timer_of(&mut self, call: &Call, name: TimerName) -> Result<&mut Timer, Errno> {
-        let process = self.task().process;
+        let process = self.kernel.task().process;
         match name {
-            TimerName::Interval(which) => self.timers.alarm(process, which),
-            TimerName::Posix(id) => self.timers.posix(process, id),
-            TimerName::File(fd) => match self.descriptors.emulated(call.process, fd) {
-                Some(File::Timer(file)) => self.timers.of_file(file).ok_or(Errno::INVAL),
+            TimerName::Interval(which) => self.kernel.timers.alarm(process, which),
+            TimerName::Posix(id) => self.kernel.timers.posix(process, id),
+            TimerName::File(fd) => match self.kernel.descriptors.emulated(call.process, fd) {
+                Some(File::Timer(file)) => self.kernel.timers.of_file(file).ok_or(Errno::INVAL),
                 _ => Err(Errno::INVAL),
             },
         }
-    }
-
-    fn now(&self) -> Now {
-        Now { virtual_ns: self.shared.clock.now(), cpu_ns: self.shared.clock.cpu_time() }
     }
 }

@@ -8,12 +8,11 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use libc::{POLLERR, POLLHUP, POLLOUT, POLLRDHUP};
 
 pub(super) use self::arguments::{Data, Transfer};
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::channels::Side;
 use crate::files::Ino;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::linux::kernel::environment;
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::storage::FileUse;
@@ -22,11 +21,11 @@ use crate::linux::kernel::threads::{Interest, Until};
 use crate::shared::clock::TICK_NS;
 use crate::sys::Descriptor;
 
-impl Stepper {
+impl Syscall<'_> {
     pub(super) fn read(&mut self, call: &Call) -> Result<Action, Errno> {
         let transfer = &Transfer::of(call);
         assert!(!transfer.writes);
-        match self.descriptors.emulated(call.process, transfer.fd).cloned() {
+        match self.kernel.descriptors.emulated(call.process, transfer.fd).cloned() {
             Some(File::Socket(socket)) => {
                 return self.receive(transfer, socket, 0);
             }
@@ -36,22 +35,23 @@ impl Stepper {
             Some(File::Signals(signals)) => return self.read_signals(transfer, signals),
             _ => {}
         }
-        self.on_descriptor_use(transfer.fd, FileUse::Read)?;
-        if self.descriptors.is_untracked_file(call.process, transfer.fd) {
-            self.note_read(transfer, self.inode_at(call.tracee, transfer.fd));
-            self.shared.charge_file_call();
+        self.kernel.on_descriptor_use(transfer.fd, FileUse::Read)?;
+        if self.kernel.descriptors.is_untracked_file(call.process, transfer.fd) {
+            self.note_read(transfer, self.kernel.inode_at(call.tracee, transfer.fd));
+            self.kernel.shared.charge_file_call();
             return Ok(Action::Pass);
         }
         let (file, metadata) = self.file_of(call, transfer.fd)?;
         let kind = metadata.file_type();
-        let inode = self.inode_of(&file);
-        if let Some(watcher) = inode.filter(|&it| self.storage.files.table().unread_event_bytes(it).is_some())
+        let inode = self.kernel.inode_of(&file);
+        if let Some(watcher) =
+            inode.filter(|&it| self.kernel.storage.files.table().unread_event_bytes(it).is_some())
         {
             return self.read_events(transfer, file, watcher);
         }
         if kind.is_file() || kind.is_dir() || kind.is_char_device() {
             self.note_read(transfer, inode);
-            self.shared.charge_file_call();
+            self.kernel.shared.charge_file_call();
             let is_random = kind.is_char_device() && RANDOM_DEVICES.contains(&metadata.rdev());
             return if is_random { self.fill_randomly(call, &transfer.buffers()?) } else { Ok(Action::Pass) };
         }
@@ -64,24 +64,24 @@ impl Stepper {
         let blocks = !never_blocks && can_block(&file);
         // A loop that keeps reading nothing is polling, even if it reads the end of a pipe.
         if file.unread_bytes() > 0 {
-            self.shared.charge_transfer(transfer.length().unwrap_or(0) as usize);
+            self.kernel.shared.charge_transfer(transfer.length().unwrap_or(0) as usize);
         } else if !blocks || file.ready(POLLRDHUP) != 0 {
-            self.shared.charge_poll();
+            self.kernel.shared.charge_poll();
         } else {
-            self.shared.clock.spend(TICK_NS);
+            self.kernel.shared.clock.spend(TICK_NS);
         }
         Ok(if blocks { call.wait(Until::Input(file), None) } else { Action::Pass })
     }
 
     /// Every socket is emulated. In the kernel, the call could reach the machine through a placeholder.
     fn reject_socket_call(&self, transfer: &Transfer<'_>) -> Result<Action, Errno> {
-        self.shared.charge_poll();
+        self.kernel.shared.charge_poll();
         Err(not_a_socket(transfer.call, transfer.fd))
     }
 
     fn note_read(&self, transfer: &Transfer<'_>, inode: Option<Ino>) {
         if let Some(inode) = inode {
-            self.storage.files.table().note_access(inode, self.host.caller.now_ns);
+            self.kernel.storage.files.table().note_access(inode, self.kernel.interceptor.caller.now_ns);
             self.notify_read(transfer, inode);
         }
     }
@@ -104,38 +104,40 @@ impl Stepper {
             return self.write_terminal(transfer, end);
         }
         let (file, metadata) = self.file_of(call, transfer.fd)?;
-        if let Some(stream) = self.streams.output_stream(&metadata).filter(|_| transfer.offset.is_none()) {
+        if let Some(stream) =
+            self.kernel.streams.output_stream(&metadata).filter(|_| transfer.offset.is_none())
+        {
             return Ok(self.print(stream, transfer.gather(usize::MAX)?));
-        } else if self.streams.is_report_file(&metadata) {
+        } else if self.kernel.streams.is_report_file(&metadata) {
             return Ok(self.report(call, transfer.gather(usize::MAX)?));
         }
-        self.shared.clock.spend(TICK_NS);
+        self.kernel.shared.clock.spend(TICK_NS);
         if metadata.is_file() { self.write_file(transfer, &file, &metadata) } else { Ok(Action::Pass) }
     }
 
     pub(super) fn record_output(&mut self, bytes: &[u8]) {
-        self.shared.note_transfer(bytes.len());
-        if !self.observers.own_thread(self.current) {
-            self.streams.record_sent(self.shared.clock.now(), bytes);
-            self.storage.files.table().note_message();
+        self.kernel.shared.note_transfer(bytes.len());
+        if !self.kernel.observers.own_thread(self.kernel.current) {
+            self.kernel.streams.record_sent(self.kernel.shared.clock.now(), bytes);
+            self.kernel.storage.files.table().note_message();
         }
     }
 
     pub(super) fn report(&mut self, call: &Call, bytes: Vec<u8>) -> Action {
         let count = bytes.len();
-        self.shared.charge_file_call();
-        self.streams.report(self.ids.shown(call.process), bytes);
+        self.kernel.shared.charge_file_call();
+        self.kernel.streams.report(self.kernel.ids.shown(call.process), bytes);
         Action::Return(count as i64)
     }
 
     pub(super) fn print(&mut self, stream: Outlet, bytes: Vec<u8>) -> Action {
         let count = bytes.len();
-        if self.streams.is_log(stream) {
-            self.shared.charge_file_call();
+        if self.kernel.streams.is_log(stream) {
+            self.kernel.shared.charge_file_call();
         } else {
-            self.shared.charge_transfer(count);
+            self.kernel.shared.charge_transfer(count);
         }
-        self.streams.print(self.shared.clock.now(), stream, bytes);
+        self.kernel.streams.print(self.kernel.shared.clock.now(), stream, bytes);
         Action::Return(count as i64)
     }
 

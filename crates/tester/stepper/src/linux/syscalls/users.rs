@@ -1,13 +1,10 @@
 //! The calls that read and change the [`credentials`] of a container's thread. Outside a container,
 //! the kernel has them, and a thread does not stop to read its ids.
 
-use std::rc::Rc;
-
-use super::{Action, Call};
+use super::{Action, Call, Syscall};
 use crate::capabilities::SETGID;
 use crate::files::inode::Caller;
-use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
+use crate::host::tracee::Errno;
 use crate::linux::kernel::credentials::{self, Credentials, IdChange, IdSet};
 
 #[derive(Clone, Copy)]
@@ -16,46 +13,29 @@ pub(super) enum IdKind {
     Group,
 }
 
-impl Stepper {
-    /// Those of a process's oldest thread.
-    pub(crate) fn credentials_of(&self, process: Tracee) -> Rc<Credentials> {
-        let oldest = self.tasks.values().filter(|task| task.tracee == process).min_by_key(|task| task.id);
-        oldest.map(crate::linux::kernel::threads::Task::credentials).unwrap_or_default()
-    }
-
+impl Syscall<'_> {
     /// The caller with its effective ids in place of those for files.
     pub(super) fn effective_caller(&self) -> Caller {
-        let mut caller = self.host.caller.clone();
-        if let Some(own) = &self.task().credentials {
+        let mut caller = self.kernel.interceptor.caller.clone();
+        if let Some(own) = &self.kernel.task().credentials {
             (caller.user, caller.group) = (own.user.effective, own.group.effective);
         }
         caller
     }
 
-    /// Gives the running thread new credentials.
-    pub(crate) fn commit_credentials(&mut self, new: Credentials) {
-        assert_eq!(new.effective & !new.permitted, 0, "only a permitted capability is effective");
-        if new.is_other_identity_than(&self.task().credentials()) {
-            self.process_mut().is_dumpable = false;
-            self.process_mut().orphan_signal = 0;
-        }
-        self.process_mut().user = new.user.real;
-        self.task_mut().credentials = Some(Rc::new(new));
-    }
-
     pub(super) fn show_real_id(&self, _: &Call, kind: IdKind) -> Action {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         Action::Return(self.own_ids(kind).real.into())
     }
 
     pub(super) fn show_effective_id(&self, _: &Call, kind: IdKind) -> Action {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         Action::Return(self.own_ids(kind).effective.into())
     }
 
     /// Stores the real, the effective and the saved id.
     pub(super) fn show_ids(&self, call: &Call, kind: IdKind, addresses: [u64; 3]) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         for (address, id) in addresses.into_iter().zip(self.own_ids(kind).three()) {
             write_numbers(call, address, &[id])?;
         }
@@ -63,8 +43,8 @@ impl Stepper {
     }
 
     pub(super) fn show_groups(&self, call: &Call, capacity: i32, address: u64) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let groups = &self.task().credentials().other_groups;
+        self.kernel.shared.charge_file_call();
+        let groups = &self.kernel.task().credentials().other_groups;
         match capacity {
             0 => {}
             _ if capacity < groups.len() as i32 => return Err(Errno::INVAL),
@@ -74,8 +54,8 @@ impl Stepper {
     }
 
     pub(super) fn set_umask(&mut self, _: &Call, mask: u32) -> Action {
-        self.shared.charge_file_call();
-        self.storage.set_umask(self.task().process, mask);
+        self.kernel.shared.charge_file_call();
+        self.kernel.storage.set_umask(self.kernel.task().process, mask);
         Action::Pass
     }
 
@@ -86,7 +66,7 @@ impl Stepper {
             IdKind::User => new.change_user(change)?,
             IdKind::Group => new.change_group(change)?,
         }
-        self.commit_credentials(new);
+        self.kernel.commit_credentials(new);
         Ok(Action::Return(result.into()))
     }
 
@@ -103,23 +83,23 @@ impl Stepper {
         }
         groups.sort_unstable();
         new.other_groups = groups.into();
-        self.commit_credentials(new);
+        self.kernel.commit_credentials(new);
         Ok(Action::Return(0))
     }
 
     /// Handles the [`credentials::OPTIONS`] of `prctl`.
     pub(super) fn control_credentials(&mut self, option: i32, arguments: [u64; 4]) -> Result<Action, Errno> {
         assert!(credentials::OPTIONS.contains(&option));
-        let mut new = Credentials::clone(&self.task().credentials());
+        let mut new = Credentials::clone(&self.kernel.task().credentials());
         let result = new.control(option, arguments)?;
-        self.commit_credentials(new);
+        self.kernel.commit_credentials(new);
         Ok(Action::Return(result as i64))
     }
 
     /// Handles `capget`. Its data has the lower halves of the three sets, and then the upper.
     pub(super) fn show_capabilities(&mut self, call: &Call, header: u64, data: u64) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        if !self.has_root() {
+        self.kernel.shared.charge_file_call();
+        if !self.kernel.has_root() {
             return self.pass_capabilities(call, header);
         }
         let count = count_halves(call, header)?;
@@ -129,7 +109,7 @@ impl Stepper {
         }
         let (count, id) = (count.ok_or(Errno::INVAL)?, self.thread_in_header(call, header)?);
         let missing = if id < 0 { Errno::INVAL } else { Errno(libc::ESRCH) };
-        let target = self.tasks.values().find(|task| task.id == id).ok_or(missing)?.credentials();
+        let target = self.kernel.tasks.values().find(|task| task.id == id).ok_or(missing)?.credentials();
         let sets = [target.effective, target.permitted, target.inheritable];
         let halves = [0, 32].map(|shift| sets.map(|set| (set >> shift) as u32));
         write_numbers(call, data, &halves.as_flattened()[..count]).map(|()| Action::Return(0))
@@ -144,29 +124,29 @@ impl Stepper {
     ) -> Result<Action, Errno> {
         let Some(mut new) = self.begin_credentials() else { return self.pass_capabilities(call, header) };
         let count = count_halves(call, header)?.ok_or(Errno::INVAL)?;
-        if self.thread_in_header(call, header)? != self.task().id {
+        if self.thread_in_header(call, header)? != self.kernel.task().id {
             return Err(Errno::PERM);
         }
         let halves = read_numbers(call, data, count)?;
         let half = |index: usize| halves.get(index).map_or(0, |&it| u64::from(it));
         new.set_capabilities([0, 1, 2].map(|index| half(index) | half(index + 3) << 32))?;
-        self.commit_credentials(new);
+        self.kernel.commit_credentials(new);
         Ok(Action::Return(0))
     }
 
     /// Charges a call that changes credentials, and returns a copy to change. Returns `None` outside a
     /// container, where the kernel decides whether the call succeeds.
     fn begin_credentials(&mut self) -> Option<Credentials> {
-        self.shared.charge_file_call();
-        if !self.has_root() {
-            self.storage.note_new_credentials(self.task().process);
+        self.kernel.shared.charge_file_call();
+        if !self.kernel.has_root() {
+            self.kernel.storage.note_new_credentials(self.kernel.task().process);
             return None;
         }
-        Some(Credentials::clone(&self.task().credentials()))
+        Some(Credentials::clone(&self.kernel.task().credentials()))
     }
 
     fn own_ids(&self, kind: IdKind) -> IdSet {
-        let own = self.task().credentials();
+        let own = self.kernel.task().credentials();
         match kind {
             IdKind::User => own.user,
             IdKind::Group => own.group,
@@ -175,7 +155,7 @@ impl Stepper {
 
     fn thread_in_header(&self, call: &Call, header: u64) -> Result<i32, Errno> {
         Ok(match call.tracee.read_u32(header + 4)? as i32 {
-            0 => self.task().id,
+            0 => self.kernel.task().id,
             id => id,
         })
     }

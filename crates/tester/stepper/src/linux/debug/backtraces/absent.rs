@@ -10,7 +10,7 @@ impl Stepper {
             let threads = self.by_age(|task| task.process == id).into_iter();
             let threads = threads
                 .map(|(slot, task)| Backtrace::new(format!("thread {}", task.id), self.describe_state(slot)));
-            let name = self.processes[&id].tracee.proc_file("comm").trim_end().to_owned();
+            let name = self.kernel.processes[&id].tracee.proc_file("comm").trim_end().to_owned();
             ProcessStacks { id, name, runtime: Runtime::Native, threads: threads.collect(), is_cut: false }
         };
         self.working_processes().into_iter().map(process).collect()

@@ -12,6 +12,7 @@ use super::modules::{Cache, Modules};
 use crate::host::call::Call;
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
+use crate::linux::kernel::Kernel;
 use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::signals::{Handler, Info, bit};
 use crate::linux::kernel::threads::State;
@@ -38,7 +39,7 @@ impl Dumper<'_> {
         let processes = self.copy.working_processes();
         self.copy.set_preemption(None);
         self.freeze();
-        let Stepper { watchdog, program, shared, .. } = &*self.copy;
+        let Kernel { watchdog, program, shared, .. } = &self.copy.kernel;
         watchdog.begin(&program.cancel, program.stall_limit, shared.mapping());
         let mut dumps = Dumps::default();
         for &id in &processes {
@@ -55,14 +56,14 @@ impl Dumper<'_> {
     }
 
     fn collect(&mut self, dumps: &mut SortedMap<i32, Vec<u8>>) -> Result<(), Error> {
-        let mut due_ns = Some(self.copy.shared.clock.now());
-        let mut end_ns = self.copy.shared.clock.now() + SILENCE_NS_MAX;
+        let mut due_ns = Some(self.copy.kernel.shared.clock.now());
+        let mut end_ns = self.copy.kernel.shared.clock.now() + SILENCE_NS_MAX;
         let mut writes = 0;
         for _ in 0..STEPS_MAX {
             let Some(now_ns) = due_ns.filter(|&it| it <= end_ns && writes < WRITES_MAX) else { break };
             // Go makes a call for each word, which would otherwise count as polling.
-            for &slot in self.copy.tasks.keys() {
-                self.copy.shared.slot(slot).file_calls.set(0);
+            for &slot in self.copy.kernel.tasks.keys() {
+                self.copy.kernel.shared.slot(slot).file_calls.set(0);
             }
             let step = self.copy.step(now_ns)?;
             writes += step.output.len();
@@ -82,11 +83,11 @@ impl Dumper<'_> {
     /// Afterwards only a signal or a futex ends a wait. A thread that may hold one of its runtime's locks
     /// continues.
     fn freeze(&mut self) {
-        self.copy.shared.chosen.set(usize::MAX);
-        for slot in self.copy.tasks.keys().copied().collect::<Vec<_>>() {
-            let registers = self.copy.saved_registers(slot);
-            let task = self.copy.tasks.get_mut(&slot).expect("it has been listed");
-            let thread = self.copy.shared.slot(slot);
+        self.copy.kernel.shared.chosen.set(usize::MAX);
+        for slot in self.copy.kernel.tasks.keys().copied().collect::<Vec<_>>() {
+            let registers = self.copy.kernel.saved_registers(slot);
+            let task = self.copy.kernel.tasks.get_mut(&slot).expect("it has been listed");
+            let thread = self.copy.kernel.shared.slot(slot);
             let number = Call { tracee: task.tracee, process: task.tracee, registers }.number();
             let phase = match (&task.state, thread.phase.get()) {
                 (State::Waiting(_) | State::Syncing(_), _) => Phase::SLEEPING,
@@ -112,7 +113,7 @@ impl Dumper<'_> {
     }
 
     fn request(&mut self, id: i32) -> Result<(), TraceError> {
-        let tracee = self.copy.processes.get(id).ok_or(TraceError::Died)?.tracee;
+        let tracee = self.copy.kernel.processes.get(id).ok_or(TraceError::Died)?.tracee;
         let modules = Modules::of(self.copy, tracee, &mut self.cache);
         let runtime = modules.runtime();
         if runtime == Runtime::Native {
@@ -120,7 +121,7 @@ impl Dumper<'_> {
         }
         let access = (libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC) as u64;
         let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64;
-        let area = self.copy.inject(tracee, libc::SYS_mmap, &[0, AREA_BYTES, access, flags])?;
+        let area = self.copy.kernel.inject(tracee, libc::SYS_mmap, &[0, AREA_BYTES, access, flags])?;
         self.capture_output(id, tracee, area)?;
         let mut slots: Vec<_> = self.copy.by_age(|it| it.process == id).into_iter().map(|it| it.0).collect();
         let signal = if runtime == Runtime::Java { libc::SIGQUIT } else { SIGNAL };
@@ -128,32 +129,32 @@ impl Dumper<'_> {
             // Go cannot show a goroutine that runs on another thread than the signal's.
             // A thread that is about to exit blocks all signals.
             slots.sort_by_key(|&slot| {
-                let thread = self.copy.shared.slot(slot);
+                let thread = self.copy.kernel.shared.slot(slot);
                 (thread.mask.get() == u64::MAX, thread.phase.get() != Phase::READY)
             });
         } else if runtime != Runtime::Java {
             write_handler(&modules, self.scope, tracee, area)?;
-            self.copy.signals.set_handler(
+            self.copy.kernel.signals.set_handler(
                 id,
                 signal,
                 Handler { address: area, mask: u64::MAX, ..Handler::default() },
             );
         }
         for slot in slots.into_iter().take(if runtime == Runtime::Python { usize::MAX } else { 1 }) {
-            self.copy.shared.slot(slot).mask.update(|mask| mask & !bit(signal));
-            self.copy.post(id, Some(slot), Info::of_process(signal, libc::SI_USER, (0, 0), 0));
+            self.copy.kernel.shared.slot(slot).mask.update(|mask| mask & !bit(signal));
+            self.copy.kernel.post(id, Some(slot), Info::of_process(signal, libc::SI_USER, (0, 0), 0));
         }
         Ok(())
     }
 
     /// Gives a process output streams of its own. It may have redirected the first ones, or share them.
     fn capture_output(&mut self, id: i32, tracee: Tracee, scratch: u64) -> Result<(), TraceError> {
-        let streams = self.copy.streams.open_for(FIRST_COMMAND + id as u64, &[])?;
-        let given = self.copy.give_files(tracee, &[streams[2].as_raw_fd()], scratch)?[0];
-        self.copy.descriptors.forget(tracee, 1..=2);
-        self.copy.descriptors.close(tracee, 1..=2);
+        let streams = self.copy.kernel.streams.open_for(FIRST_COMMAND + id as u64, &[])?;
+        let given = self.copy.kernel.give_files(tracee, &[streams[2].as_raw_fd()], scratch)?[0];
+        self.copy.kernel.descriptors.forget(tracee, 1..=2);
+        self.copy.kernel.descriptors.close(tracee, 1..=2);
         for number in [1, 2].into_iter().filter(|&it| it != given) {
-            self.copy.inject(tracee, libc::SYS_dup3, &[given, number])?;
+            self.copy.kernel.inject(tracee, libc::SYS_dup3, &[given, number])?;
         }
         Ok(())
     }

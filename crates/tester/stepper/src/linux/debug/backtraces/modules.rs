@@ -51,7 +51,7 @@ struct Symbols {
 
 impl Modules {
     pub(super) fn of(stepper: &Stepper, tracee: Tracee, cache: &mut Cache) -> Self {
-        let (link, executable) = stepper.executable_of(tracee);
+        let (link, executable) = stepper.kernel.executable_of(tracee);
         let mappings = tracee.mappings();
         let code =
             mappings.iter().enumerate().filter(|(_, it)| it.inode != 0 && it.access & libc::PROT_EXEC != 0);
@@ -66,7 +66,7 @@ impl Modules {
             Some(Module {
                 bias: first.range.start.wrapping_sub(contents.first_address),
                 contents,
-                path: stepper.host.shown(&mapping.path).display().to_string(),
+                path: stepper.kernel.interceptor.shown(&mapping.path).display().to_string(),
                 code: mapping.range.clone(),
                 is_executable,
             })

@@ -5,17 +5,13 @@
 #[path = "../../../without_gdb.rs"]
 mod public;
 
-use std::os::fd::RawFd;
-use std::path::Path;
-
 use libc::{c_int, user_regs_struct};
 
 pub use self::public::Gdb;
-use crate::host::call::Call;
-use crate::host::paths::Target;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::kernel::storage::FileUse;
+use crate::linux::kernel::Kernel;
+use crate::linux::kernel::observer::FileAccess;
 use crate::linux::kernel::trace_error::TraceError;
 use crate::linux::scheduler::spinning::Pursuit;
 use crate::linux::scheduler::tracing::Resumption;
@@ -24,10 +20,18 @@ use crate::{Error, Step};
 #[derive(Default)]
 pub(crate) struct Debugging(());
 
+#[derive(Default)]
+pub(crate) struct Replay(());
+
 impl Debugging {
     pub(crate) fn is_tapped(&self) -> bool {
         let Self(()) = self;
         false
+    }
+
+    pub(crate) fn screen(&self, _: &Kernel, _: FileAccess<'_>) -> Result<(), Errno> {
+        let Self(()) = self;
+        Ok(())
     }
 }
 
@@ -36,19 +40,8 @@ pub(crate) fn step(_: &mut Stepper, _: u64) -> Option<Result<Step, Error>> {
 }
 
 pub(crate) fn input<T>(stepper: &mut Stepper, change: impl Fn(&mut Stepper) -> T) -> T {
+    let Replay(()) = stepper.replay;
     change(stepper)
-}
-
-pub(crate) fn screen_descriptor(_: &mut Stepper, _: RawFd, _: FileUse) -> Result<(), Errno> {
-    Ok(())
-}
-
-pub(crate) fn screen_targets(_: &mut Stepper, _: &Call, _: &[Target]) -> Result<(), Errno> {
-    Ok(())
-}
-
-pub(crate) fn screen_change(_: &mut Stepper, _: &Path) -> Result<(), Errno> {
-    Ok(())
 }
 
 pub(crate) fn run_or_halt(

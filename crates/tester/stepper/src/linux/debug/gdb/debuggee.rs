@@ -30,22 +30,25 @@ impl Debuggee {
 
     /// Its threads with their slots.
     pub(super) fn tasks<'a>(&self, stepper: &'a Stepper) -> impl Iterator<Item = (usize, &'a Task)> {
-        let all = stepper.tasks.iter().map(|(&slot, task)| (slot, task));
-        all.filter(|(_, task)| self.includes(&stepper.processes[&task.process]))
+        let all = stepper.kernel.tasks.iter().map(|(&slot, task)| (slot, task));
+        all.filter(|(_, task)| self.includes(&stepper.kernel.processes[&task.process]))
     }
 
     /// Chooses among the present processes, or else leaves the choice to the next step.
     pub(super) fn choose(stepper: &Stepper) -> Self {
-        let ranked = stepper.processes.ids().map(|id| ([serves(stepper, id), has_symbols(stepper, id)], id));
+        let ranked =
+            stepper.kernel.processes.ids().map(|id| ([serves(stepper, id), has_symbols(stepper, id)], id));
         let best = ranked.filter(|(rank, _)| rank.contains(&true)).max_by_key(|&(rank, id)| (rank, -id));
-        best.map_or(Self::Wanted(None), |(_, id)| Self::Chosen(Rc::clone(&stepper.processes[&id].executable)))
+        best.map_or(Self::Wanted(None), |(_, id)| {
+            Self::Chosen(Rc::clone(&stepper.kernel.processes[&id].executable))
+        })
     }
 
     /// The new choice, if one is wanted and the running program has not been examined.
     pub(super) fn after_running_program(&self, stepper: &Stepper) -> Option<Self> {
-        let path = Rc::clone(&stepper.process().executable);
+        let path = Rc::clone(&stepper.kernel.process().executable);
         matches!(self, Self::Wanted(last) if last.as_ref() != Some(&path)).then(|| {
-            if has_symbols(stepper, stepper.task().process) {
+            if has_symbols(stepper, stepper.kernel.task().process) {
                 Self::Chosen(path)
             } else {
                 Self::Wanted(Some(path))
@@ -57,12 +60,12 @@ impl Debuggee {
     pub(super) fn invitation(&self, stepper: &Stepper, address: SocketAddr) -> String {
         let (_, task) = self.tasks(stepper).next().expect("GDB is invited at a halt");
         // GDB loads the printers for C++'s containers only with a library from its own machine.
-        let setup = if !stepper.has_root() && needs_cpp_library(stepper, task).unwrap_or(false) {
+        let setup = if !stepper.kernel.has_root() && needs_cpp_library(stepper, task).unwrap_or(false) {
             LOCAL_LIBRARIES
         } else {
             ""
         };
-        let program = stepper.processes[&task.process].executable.to_string_lossy();
+        let program = stepper.kernel.processes[&task.process].executable.to_string_lossy();
         format!(
             "waits for a debugger on {address}, in {}. Run this, set breakpoints and type `continue`:\n    \
              gdb -ex 'target remote {address}'{setup}",
@@ -73,7 +76,7 @@ impl Debuggee {
 
 fn needs_cpp_library(stepper: &Stepper, task: &Task) -> io::Result<bool> {
     let mut head = Vec::new();
-    File::open(stepper.executable_of(task.tracee).0)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    File::open(stepper.kernel.executable_of(task.tracee).0)?.take(HEAD_BYTES).read_to_end(&mut head)?;
     Ok(head.split(|&byte| byte == 0).any(|name| name.starts_with(b"libstdc++.so")))
 }
 
@@ -82,19 +85,19 @@ fn serves(stepper: &Stepper, id: i32) -> bool {
     let is_port = |status: net::Status| {
         status.state == net::State::Listen || status.protocol == Protocol::Udp && status.peer.is_none()
     };
-    let reads = |slot| match &stepper.tasks[&slot].state {
+    let reads = |slot| match &stepper.kernel.tasks[&slot].state {
         State::Waiting(wait) => matches!(wait.until, Until::Input(_)),
         _ => false,
     };
-    let mut files = stepper.descriptors.of(stepper.processes[&id].tracee);
-    stepper.slots_of(id).any(reads)
+    let mut files = stepper.kernel.descriptors.of(stepper.kernel.processes[&id].tracee);
+    stepper.kernel.slots_of(id).any(reads)
         || files.any(|(_, file)| matches!(file, open_files::File::Socket(it) if is_port(it.status())))
 }
 
 /// Distributions strip their shells and tools. An interpreter's symbols say nothing about the program.
 fn has_symbols(stepper: &Stepper, id: i32) -> bool {
-    !stepper.slots_of(id).any(|slot| stepper.shared.slot(slot).is_interpreted.get())
-        && File::open(stepper.executable_of(stepper.processes[&id].tracee).0)
+    !stepper.kernel.slots_of(id).any(|slot| stepper.kernel.shared.slot(slot).is_interpreted.get())
+        && File::open(stepper.kernel.executable_of(stepper.kernel.processes[&id].tracee).0)
             .is_ok_and(|it| has_symbol_table(&it))
 }
 

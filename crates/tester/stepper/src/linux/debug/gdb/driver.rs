@@ -7,6 +7,7 @@ use std::time::Instant;
 use libc::{c_int, user_regs_struct};
 
 use super::answers::Tape;
+use super::stretch_number;
 use super::tap::{Suspended, Tap};
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
@@ -33,7 +34,7 @@ pub(crate) fn run_or_halt(
     if let Some(signal) = stepper.tap().shown_fault() {
         return Ok(Some(libc::W_STOPCODE(signal)));
     }
-    if stepper.process().is_at_entry {
+    if stepper.kernel.process().is_at_entry {
         stepper.tap_mut().enter_call();
     }
     while let ControlFlow::Continue(pc) = stepper.tap_mut().halt_if_due(tracee, pursuit) {
@@ -51,7 +52,7 @@ pub(crate) fn halts_at_fault(stepper: &mut Stepper, signal: c_int) -> bool {
 pub(crate) fn halts_before_death(stepper: &mut Stepper, signal: c_int, registers: &user_regs_struct) -> bool {
     let halts = runs_debuggee(stepper);
     if halts {
-        stepper.save_registers(stepper.current, registers);
+        stepper.kernel.save_registers(stepper.kernel.current, registers);
         stepper.tap_mut().halt_before_death(signal);
     }
     halts
@@ -60,15 +61,22 @@ pub(crate) fn halts_before_death(stepper: &mut Stepper, signal: c_int, registers
 /// Continues a step that has begun.
 pub(super) fn proceed(stepper: &mut Stepper) -> Outcome {
     let began = real_now();
-    stepper.watchdog.begin(&stepper.program.cancel, stepper.program.stall_limit, stepper.shared.mapping());
+    stepper.kernel.watchdog.begin(
+        &stepper.kernel.program.cancel,
+        stepper.kernel.program.stall_limit,
+        stepper.kernel.shared.mapping(),
+    );
     match stepper.tap_mut().resume() {
         Some(Suspended::Turn(pursuit)) => continue_turn(stepper, pursuit),
-        Some(Suspended::Death(signal)) => stepper.kill_process(stepper.task().process, signal),
+        Some(Suspended::Death(signal)) => {
+            let process = stepper.kernel.task().process;
+            stepper.kernel.kill_process(process, signal);
+        }
         None => {}
     }
     let outcome = loop {
         if stepper.tap().is_suspended() || halts_between_turns(stepper) {
-            stepper.watchdog.idle();
+            stepper.kernel.watchdog.idle();
             break Outcome::Halted;
         }
         if let Some(result) = stepper.continue_step() {
@@ -80,22 +88,22 @@ pub(super) fn proceed(stepper: &mut Stepper) -> Outcome {
 }
 
 pub(super) fn halts_between_turns(stepper: &mut Stepper) -> bool {
-    let stretch = stepper.stretch_number();
+    let stretch = stretch_number(&stepper.kernel);
     stepper.tap_mut().halts_between_turns(stretch)
 }
 
 pub(super) fn halt_between_steps(stepper: &mut Stepper) {
-    let stretch = stepper.stretch_number();
+    let stretch = stretch_number(&stepper.kernel);
     stepper.tap_mut().halt_between_steps(stretch);
 }
 
 pub(super) fn add_tap(stepper: &mut Stepper, tape: &Rc<Tape>) {
-    stepper.observers.debugging.tap = Some(Box::new(Tap::new(tape)));
+    stepper.kernel.observers.debugging.tap = Some(Box::new(Tap::new(tape)));
 }
 
 pub(super) fn remove_tap(stepper: &mut Stepper) {
-    if let Some(tap) = stepper.observers.debugging.tap.take() {
-        tap.remove(&stepper.processes);
+    if let Some(tap) = stepper.kernel.observers.debugging.tap.take() {
+        tap.remove(&stepper.kernel.processes);
     }
 }
 
@@ -106,13 +114,13 @@ pub(super) fn real_now() -> Instant {
 
 /// Whether the running thread is one of the debuggee's. If so, the tap is brought up to date.
 fn runs_debuggee(stepper: &mut Stepper) -> bool {
-    let Some(tap) = &stepper.observers.debugging.tap else { return false };
+    let Some(tap) = &stepper.kernel.observers.debugging.tap else { return false };
     if let Some(debuggee) = tap.debuggee.after_running_program(stepper) {
         stepper.tap_mut().debuggee = debuggee;
     }
-    let is_included = stepper.tap().debuggee.includes(stepper.process());
+    let is_included = stepper.tap().debuggee.includes(stepper.kernel.process());
     if is_included {
-        let (stretch, thread) = (stepper.stretch_number(), stepper.task().id);
+        let (stretch, thread) = (stretch_number(&stepper.kernel), stepper.kernel.task().id);
         stepper.tap_mut().enter_stretch(stretch);
         stepper.tap_mut().thread = thread;
     }
@@ -120,8 +128,8 @@ fn runs_debuggee(stepper: &mut Stepper) -> bool {
 }
 
 fn continue_turn(stepper: &mut Stepper, mut pursuit: Pursuit) {
-    let tracee = stepper.task().tracee;
-    stepper.watchdog.watch(tracee, stepper.slice_of(stepper.task().spin));
+    let tracee = stepper.kernel.task().tracee;
+    stepper.kernel.watchdog.watch(tracee, stepper.slice_of(stepper.kernel.task().spin));
     stepper.tap_mut().count_halt(tracee, &mut pursuit);
     if let Err(error) = stepper.follow(tracee, pursuit, true) {
         log::debug!("stepper: turn cut short after a halt: {error}");
@@ -135,8 +143,8 @@ fn run_with_traps(
     pc: Option<u64>,
     how: Resumption,
 ) -> Result<Option<c_int>, TraceError> {
-    let process = stepper.task().process;
-    let memory = stepper.shared.slot(stepper.current).memory.get();
+    let process = stepper.kernel.task().process;
+    let memory = stepper.kernel.shared.slot(stepper.kernel.current).memory.get();
     let armed = stepper.tap_mut().insert_traps(process, tracee, pc, how);
     match stepper.run_to_stop(tracee, if armed.steps { Resumption::Step } else { how }) {
         Ok(status) if status >> 16 != libc::PTRACE_EVENT_EXEC => {
@@ -145,7 +153,7 @@ fn run_with_traps(
         }
         result => {
             // After `vfork`, the breakpoints stay behind in the parent's memory.
-            if let Some(owner) = stepper.processes.get(memory).filter(|_| memory != process) {
+            if let Some(owner) = stepper.kernel.processes.get(memory).filter(|_| memory != process) {
                 armed.inserted.remove(owner.tracee);
             }
             stepper.tap_mut().forget_traps(process);

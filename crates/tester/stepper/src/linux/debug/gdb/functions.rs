@@ -31,13 +31,17 @@ pub(super) fn run(
     link: &mut Link,
 ) -> Result<c_int, TraceError> {
     let tracee = thread.tracee;
-    copy.shared.context_address.set(0);
+    copy.kernel.shared.context_address.set(0);
     arch::set_vectors(tracee, &thread.registers.vectors);
-    copy.insist(call::leave_kernel(tracee, thread.registers.general))?;
+    copy.kernel.insist(call::leave_kernel(tracee, thread.registers.general))?;
     let inserted = Inserted::at(tracee, breakpoints.iter().copied().filter(|_| !steps));
-    copy.watchdog.begin(&copy.program.cancel, copy.program.stall_limit, copy.shared.mapping());
+    copy.kernel.watchdog.begin(
+        &copy.kernel.program.cancel,
+        copy.kernel.program.stall_limit,
+        copy.kernel.shared.mapping(),
+    );
     let signal = run_to_signal(copy, thread, steps, link);
-    copy.watchdog.idle();
+    copy.kernel.watchdog.idle();
     inserted.remove(tracee);
     let signal = signal?;
     if signal == libc::SIGTRAP {
@@ -61,17 +65,17 @@ fn run_to_signal(
         if link.is_interrupted() {
             return Ok(libc::SIGINT);
         }
-        copy.watchdog.watch(tracee, SLICE);
+        copy.kernel.watchdog.watch(tracee, SLICE);
         if steps {
             tracee.single_step();
         } else {
             tracee.resume(0);
         }
-        let status = copy.next_stop(tracee)?;
+        let status = copy.kernel.next_stop(tracee)?;
         let mut registers = tracee.registers().ok_or(TraceError::Died)?;
         if status >> 16 == libc::PTRACE_EVENT_SECCOMP {
             refusals += u32::from(!answer(&Call { tracee, process: tracee, registers }, link));
-        } else if status >> 8 == libc::SIGSEGV && copy.emulate_instruction(tracee, &mut registers) {
+        } else if status >> 8 == libc::SIGSEGV && copy.kernel.emulate_instruction(tracee, &mut registers) {
             tracee.set_registers(&registers);
         } else if status >> 8 != libc::SIGSTOP {
             return Ok(libc::WSTOPSIG(status));

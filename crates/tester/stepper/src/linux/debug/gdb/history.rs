@@ -15,6 +15,7 @@ use super::answers::{Answers, Tape, hash};
 use super::driver::{self, Outcome, real_now};
 use super::file_uses::Effect;
 use super::position::{Event, Position};
+use super::stretch_number;
 use crate::linux::Stepper;
 use crate::net::Network;
 use crate::{Error, Files, Purpose, Step};
@@ -73,8 +74,8 @@ struct Snapshot {
 impl History {
     /// Also gives the program its tap.
     pub(super) fn begin(live: &mut Stepper) -> Self {
-        let tape = Rc::new(Tape::recording(live.stack.network.clone()));
-        live.stack.intercept(Box::new(Rc::clone(&tape)));
+        let tape = Rc::new(Tape::recording(live.kernel.net.network.clone()));
+        live.kernel.net.intercept(Box::new(Rc::clone(&tape)));
         driver::add_tap(live, &tape);
         Self {
             tape,
@@ -96,10 +97,12 @@ impl History {
     ) -> T {
         let answers = Rc::<Answers>::default();
         self.tape.load(Some(&answers));
-        let queued_bytes = live.streams.queued_input_bytes();
+        let queued_bytes = live.kernel.streams.queued_input_bytes();
         let result = change(live);
         self.note_effect(live);
-        answers.bytes.update(|it| it + live.streams.queued_input_bytes().saturating_sub(queued_bytes) as u64);
+        answers
+            .bytes
+            .update(|it| it + live.kernel.streams.queued_input_bytes().saturating_sub(queued_bytes) as u64);
         let action = Action::Change(Box::new(move |copy| drop(change(copy))));
         self.inputs.push_back(Input { action, answers });
         self.end_input();
@@ -153,11 +156,11 @@ impl History {
         }
         let end = goal.stretch.saturating_add((goal.event() == Some(Event::TurnEnd)).into());
         let Some((&input, Snapshot { frozen, .. })) =
-            self.snapshots.iter_mut().rfind(|(_, it)| it.frozen.stretch_number() < end)
+            self.snapshots.iter_mut().rfind(|(_, it)| stretch_number(&it.frozen.kernel) < end)
         else {
             return Ok(None);
         };
-        let files = frozen.storage.files.restore()?;
+        let files = frozen.kernel.storage.files.restore()?;
         let (mut stepper, tape) = copy(frozen, Purpose::Restoring, files)?;
         driver::add_tap(&mut stepper, &tape);
         Ok(Some(Replay { stepper, tape, input, is_in_step: false }))
@@ -248,7 +251,7 @@ impl Input {
 impl Snapshot {
     fn of(stepper: &mut Stepper) -> io::Result<Self> {
         let mut room_bytes = Cell::new(SNAPSHOT_BYTES_MAX);
-        let files = stepper.storage.files.save(room_bytes.get_mut());
+        let files = stepper.kernel.storage.files.save(room_bytes.get_mut());
         match files.and_then(|files| copy(stepper, Purpose::Saving(&room_bytes), files)) {
             Ok((frozen, _)) => Ok(Self { frozen, bytes: SNAPSHOT_BYTES_MAX - room_bytes.get() }),
             Err(error)
@@ -270,14 +273,15 @@ pub(super) fn divergence() -> io::Error {
 
 fn copy(original: &mut Stepper, purpose: Purpose<'_>, files: Files) -> io::Result<(Stepper, Rc<Tape>)> {
     let tape = Rc::<Tape>::default();
-    let network = original.stack.network.is_some().then(|| Box::new(Rc::clone(&tape)) as Box<dyn Network>);
+    let network =
+        original.kernel.net.network.is_some().then(|| Box::new(Rc::clone(&tape)) as Box<dyn Network>);
     Ok((original.duplicate(purpose, files, network)?, tape))
 }
 
 fn check_replay(copy: &Stepper) -> io::Result<()> {
     let tape = &copy.tap().tape;
     // Such a thread's variables differ in each replay, even if nothing else does.
-    if copy.tasks.values().any(|task| task.spin.is_some_and(|spin| spin.slices > 0)) {
+    if copy.kernel.tasks.values().any(|task| task.spin.is_some_and(|spin| spin.slices > 0)) {
         tape.diverge(|| "the real clock has preempted a long loop without system calls".to_owned());
     }
     match tape.difference.get() {
@@ -289,7 +293,7 @@ fn check_replay(copy: &Stepper) -> io::Result<()> {
 /// What a step's replay must have in common with it.
 fn summarize(stepper: &Stepper, step: &Step) -> u64 {
     let output: Vec<_> = step.output.iter().map(|it| &it.bytes).collect();
-    hash((stepper.stretch_number(), step.now_ns, step.deadline_ns, step.digest, output))
+    hash((stretch_number(&stepper.kernel), step.now_ns, step.deadline_ns, step.digest, output))
 }
 
 /// The snapshot that leaves the smallest gap for its distance from `focus`. The outer two always stay.

@@ -8,9 +8,9 @@ use ovid_sorted::{SortedMap, SortedSet};
 
 use super::debuggee::Debuggee;
 use super::history::{History, Progress, Replay, divergence};
-use super::machine;
 use super::position::{Cursor, Event, Position, Watch};
 use super::tap::{Arrivals, Wants};
+use super::{machine, stretch_number};
 
 /// Searches the past while the program is halted.
 pub(super) struct Search<'a> {
@@ -130,7 +130,7 @@ impl Search<'_> {
     fn last_before(&mut self, from: &Position, wants: &Wants) -> io::Result<(Position, Option<Sighting>)> {
         let mut end = from.clone();
         while let Some(mut replay) = self.replay_towards(&end.known_predecessor(), &end)? {
-            end.advance(replay.stepper.stretch_number(), Event::TurnEnd, 1);
+            end.advance(stretch_number(&replay.stepper.kernel), Event::TurnEnd, 1);
             replay.stepper.tap_mut().wants = wants.clone();
             let mut trail = Trail::default();
             self.follow(&mut replay, &mut trail, u64::MAX)?;
@@ -166,7 +166,7 @@ impl Search<'_> {
     fn near_predecessor(&mut self, of: &Position) -> io::Result<Position> {
         let known = of.known_predecessor();
         let there = self.try_seek(of, of)?.filter(|it| it.stepper.tap().is_in_turn());
-        let Some(call) = there.and_then(|it| machine::innermost_call(it.stepper.task().tracee)) else {
+        let Some(call) = there.and_then(|it| machine::innermost_call(it.stepper.kernel.task().tracee)) else {
             return Ok(known);
         };
         let wants = Wants { breakpoints: [call].into(), ..Wants::default() };
@@ -187,7 +187,8 @@ impl Search<'_> {
     /// Notes the wanted events until the copy reaches its cursor's goal, or has passed the stretch `last`.
     fn follow(&mut self, replay: &mut Replay, trail: &mut Trail, last: u64) -> io::Result<()> {
         let mut counts = SortedMap::new();
-        while !replay.stepper.tap().cursors[0].is_reached() && replay.stepper.stretch_number() <= last {
+        while !replay.stepper.tap().cursors[0].is_reached() && stretch_number(&replay.stepper.kernel) <= last
+        {
             let event = self.next_halt(replay)?;
             let tap = replay.stepper.tap();
             // An access has already happened at its halt, and an arrival's instruction has not.

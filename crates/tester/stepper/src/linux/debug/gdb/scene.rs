@@ -56,12 +56,13 @@ impl Scene {
     pub(super) fn of(stepper: &Stepper, focus: i32) -> Option<Self> {
         let mut threads = Vec::new();
         for (slot, task) in stepper.tap().debuggee.tasks(stepper) {
-            let is_running = slot == stepper.current && stepper.tap().is_in_turn();
-            let general = if is_running { task.tracee.registers()? } else { stepper.saved_registers(slot) };
-            let vectors = if stepper.processes[&task.process].loaded == Some(slot) {
+            let is_running = slot == stepper.kernel.current && stepper.tap().is_in_turn();
+            let general =
+                if is_running { task.tracee.registers()? } else { stepper.kernel.saved_registers(slot) };
+            let vectors = if stepper.kernel.processes[&task.process].loaded == Some(slot) {
                 arch::vectors(task.tracee)
             } else {
-                stepper.shared.context(slot).vectors.each_ref().map(std::cell::Cell::get)
+                stepper.kernel.shared.context(slot).vectors.each_ref().map(std::cell::Cell::get)
             };
             let registers = Registers { general, vectors };
             threads.push(Thread {
@@ -75,16 +76,16 @@ impl Scene {
             });
         }
         threads.sort_by_key(|it| (it.id != focus, it.id));
-        let process = &stepper.processes[&threads.first()?.process];
+        let process = &stepper.kernel.processes[&threads.first()?.process];
         Some(Self {
             threads,
             writes: SortedMap::new(),
             has_assignment: false,
-            originals: stepper.observers.originals(),
+            originals: stepper.kernel.observers.originals(),
             executable: Rc::clone(&process.executable),
-            now_ns: stepper.shared.clock.now(),
+            now_ns: stepper.kernel.shared.clock.now(),
             auxiliary_vector: process.auxiliary_vector.clone(),
-            view: stepper.host.view.clone(),
+            view: stepper.kernel.interceptor.view.clone(),
         })
     }
 
@@ -136,7 +137,8 @@ impl Scene {
 
     /// Makes the scene show a copy of its program, and carries out its writes there.
     pub(super) fn move_to(&mut self, copy: &Stepper) -> io::Result<()> {
-        let tracee = |id| copy.processes.get(id).map(|it| it.tracee).ok_or_else(super::history::divergence);
+        let tracee =
+            |id| copy.kernel.processes.get(id).map(|it| it.tracee).ok_or_else(super::history::divergence);
         for thread in &mut self.threads {
             thread.tracee = tracee(thread.process)?;
         }

@@ -18,7 +18,7 @@ use super::reverse::{Found, Search, Trail};
 use super::scene::Scene;
 use super::stub::{Request, Stub, tid_of};
 use super::tap::{Arrivals, Wants};
-use super::{driver, functions};
+use super::{driver, functions, stretch_number};
 use crate::DebugPort;
 use crate::host::call;
 use crate::linux::Stepper;
@@ -157,7 +157,7 @@ impl Client {
     fn accept(port: &DebugPort, live: &Stepper, history: &mut History) -> io::Result<Box<Self>> {
         loop {
             let mut stub = Stub::default();
-            let link = Link::accept(port, &mut stub, &live.program.cancel)?;
+            let link = Link::accept(port, &mut stub, &live.kernel.program.cancel)?;
             let debuggee = live.tap().debuggee.clone();
             let mut client = Box::new(Self { link, stub, debuggee, focus: 0, step_start: None, exit: None });
             match client.visit(live, history, INTERRUPT) {
@@ -355,7 +355,9 @@ impl Visit<'_> {
         let stop = loop {
             let progress = self.history.advance(&mut replay);
             let (stepper, present) = (&replay.stepper, &replay.stepper.tap().cursors[0]);
-            if progress.is_ok() && (present.is_reached() || present.is_missed(stepper.stretch_number())) {
+            if progress.is_ok()
+                && (present.is_reached() || present.is_missed(stretch_number(&stepper.kernel)))
+            {
                 return self.client.stop_at_halt(self.live);
             }
             match progress {

@@ -1,11 +1,13 @@
 //! Halts a step at the events that GDB or a replay wants, and continues it later.
 //!
-//! The tap sits below [`tracing`](crate::linux::scheduler::tracing), which sees only the stops that it would see anyway.
+//! The tap sits below [`tracing`](crate::linux::scheduler::tracing), which sees only the stops that it would
+//! see anyway.
 //!
 //! **Invariant.** The events of a run are the same whichever of them are wanted, and whether a breakpoint or
 //! a single step finds them. For that reason, a thread arrives at an instruction only once the stepper has
 //! removed its own breakpoint from it.
 
+use std::cell::RefCell;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
@@ -40,7 +42,7 @@ pub(super) struct Tap {
     pub(super) work: Duration,
     pub(super) tape: Rc<Tape>,
     /// The history has yet to learn of it.
-    pub(super) effect: Option<Effect>,
+    pub(super) effect: RefCell<Option<Effect>>,
     stretch: Stretch,
     suspended: Option<Suspended>,
     /// By process.
@@ -118,9 +120,10 @@ impl Tap {
         }
     }
 
-    pub(super) fn note_effect(&mut self, effect: Effect) {
-        if !self.effect.as_ref().is_some_and(Effect::is_lasting) {
-            self.effect = Some(effect);
+    pub(super) fn note_effect(&self, effect: Effect) {
+        let mut noted = self.effect.borrow_mut();
+        if !noted.as_ref().is_some_and(Effect::is_lasting) {
+            *noted = Some(effect);
         }
     }
 

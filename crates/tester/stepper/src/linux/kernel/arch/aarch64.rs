@@ -6,12 +6,12 @@ use std::sync::LazyLock;
 
 use libc::user_regs_struct;
 
+use super::Kernel;
 use super::operands::{Access, Flags, Operand};
 use super::signals::Frame;
 use super::trace_error::TraceError;
 use crate::host::call::Call;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::shared::clock::{BOOT_NS, SECOND_NS, TICK_NS};
 use crate::shared::{CODE, Context, Shared, VECTOR_WORDS, entry};
 
@@ -161,8 +161,8 @@ pub(crate) fn can_step(code: [u8; 4]) -> bool {
 /// No setting makes a switch between the stepper and a program slow here.
 pub(crate) fn match_programs() {}
 
-#[expect(clippy::unused_self, reason = "x86-64 needs the stepper")]
-impl Stepper {
+#[expect(clippy::unused_self, reason = "x86-64 needs the kernel")]
+impl Kernel {
     pub(crate) fn trap_instructions(&self, _: Tracee, _has_loader: bool) {}
 
     #[expect(clippy::unnecessary_wraps, reason = "it can fail on x86-64")]

@@ -23,11 +23,11 @@ pub(crate) use self::hardware_random::IS_VISIBLE as SHOWS_HARDWARE_RANDOM;
 pub(crate) use self::operand::{flags, operand};
 #[cfg(feature = "preemption")]
 pub(crate) use self::patching::is_in_stub;
+use super::Kernel;
 use super::signals::Frame;
 use super::trace_error::TraceError;
 use crate::host::call::Call;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::shared::clock::BOOT_NS;
 use crate::shared::{CODE, Context, Shared, VECTOR_WORDS, XSAVE_MASK, entry};
 
@@ -190,7 +190,7 @@ pub(crate) fn can_step(code: [u8; 4]) -> bool {
     !matches!(code, [0x9c | 0x9d, ..] | [0x66, 0x9c | 0x9d, ..])
 }
 
-impl Stepper {
+impl Kernel {
     /// Makes the instructions trap that reveal or produce random numbers.
     ///
     /// The C library's loader begins with up to hundreds of `cpuid`, from which it only chooses its routines.

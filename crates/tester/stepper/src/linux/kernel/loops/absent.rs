@@ -2,14 +2,14 @@
 
 use libc::user_regs_struct;
 
+use super::Kernel;
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
 
 #[derive(Clone, Default)]
 pub(crate) struct Loops {}
 
 #[expect(clippy::unused_self, reason = "the real module needs it")]
-impl Stepper {
+impl Kernel {
     pub(crate) fn count_go_loops(&self, _: Tracee) {}
 
     pub(crate) fn ends_go_round(&self, _: Tracee, _: &user_regs_struct) -> bool {

@@ -11,8 +11,7 @@ use iced_x86::{Decoder, DecoderOptions, Instruction, Mnemonic, OpKind, Register}
 use libc::user_regs_struct;
 
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
-use crate::linux::kernel::arch;
+use crate::linux::kernel::{Kernel, arch};
 
 #[derive(Clone)]
 pub(super) struct Countdown {
@@ -33,7 +32,7 @@ enum Limit {
 /// The host's numbers of turns and of calls, and the thread's registers.
 type Sighting = (u64, u64, Vec<u64>);
 
-impl Stepper {
+impl Kernel {
     /// Whether the bytes of `pause` are within the reach of a short loop, and the process may be patched.
     pub(crate) fn is_near_pause(&self, tracee: Tracee, address: u64) -> bool {
         // A parked thread remembers the code of its loop, and a process knows only its own breakpoints.

@@ -11,13 +11,11 @@ use std::mem::offset_of;
 use libc::user_regs_struct;
 
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
-use crate::linux::kernel::arch;
-use crate::linux::races::places;
+use crate::linux::kernel::{Kernel, arch};
 use crate::shared::clock::Clock;
 use crate::shared::{Phase, STATE, Shared};
 
-impl Stepper {
+impl Kernel {
     /// Call this when a process starts a thread. Go does so before any code of the program runs.
     pub(crate) fn count_go_loops(&mut self, tracee: Tracee) {
         let process = self.process_mut();
@@ -25,7 +23,7 @@ impl Stepper {
         {
             return;
         }
-        for entry in places::polling_functions(tracee, &self.executable_of(tracee)) {
+        for entry in self.observers.polling_functions(self.threads(), &self.executable_of(tracee)) {
             let is_patched = self.count_passes(tracee, entry).is_some();
             log::debug!("stepper: polling function of Go address={entry:#x} patched={is_patched}");
         }

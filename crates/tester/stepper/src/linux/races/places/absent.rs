@@ -118,5 +118,5 @@ impl Probes {
         false
     }
 
-    pub(crate) fn start_java(&mut self, _: &Subject<'_>) {}
+    pub(crate) fn start_java(&mut self, _: i32, _: Tracee, _: &View, _: &(PathBuf, PathBuf)) {}
 }

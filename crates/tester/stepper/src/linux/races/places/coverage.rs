@@ -131,12 +131,18 @@ impl Probes {
             && [&b".class"[..], b".jar", b".java"].iter().any(|it| opened.ends_with(it))
     }
 
-    pub(crate) fn start_java(&mut self, subject: &Subject<'_>) {
-        let runtime = Runtime::of(subject.tracee, subject.view, &(subject.executable)());
+    pub(crate) fn start_java(
+        &mut self,
+        process: i32,
+        tracee: Tracee,
+        view: &View,
+        executable: &(PathBuf, PathBuf),
+    ) {
+        let runtime = Runtime::of(tracee, view, executable);
         if let Runtime::Interpreted(Interpreter::HotSpot(jvm)) = runtime
-            && let Some(lines) = JavaLines::install(subject.tracee, jvm)
+            && let Some(lines) = JavaLines::install(tracee, jvm)
         {
-            self.0.insert(subject.process, State::Java(Box::new(lines)));
+            self.0.insert(process, State::Java(Box::new(lines)));
         }
     }
 }

@@ -13,15 +13,15 @@ use crate::channels::parcels::{Contents, Parcel};
 use crate::channels::{Id, Kind};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::{Channel, File};
 use crate::linux::kernel::trace_error::TraceError;
+use crate::linux::syscalls::Syscall;
 use crate::linux::syscalls::control::{Control, TIMESTAMPS};
 use crate::linux::syscalls::messages::Message;
 use crate::linux::syscalls::transfers::Transfer;
 use crate::shared::STATE;
 
-impl Stepper {
+impl Syscall<'_> {
     /// Descriptors travel only with the first part of a write.
     pub(super) fn envelope_of(
         &mut self,
@@ -52,15 +52,15 @@ impl Stepper {
             .and_then(|it| it.as_ref().ok())
             .filter(|_| socket.kind == Kind::Socket(libc::SOCK_DGRAM));
         if credentials.is_none() && socket.table().needs_credentials(socket.id, name) {
-            let own = self.task().credentials();
-            credentials = Some([self.task().process as u32, own.user.real, own.group.real]);
+            let own = self.kernel.task().credentials();
+            credentials = Some([self.kernel.task().process as u32, own.user.real, own.group.real]);
         }
         let parcels = if is_first_part && !numbers.is_empty() {
             self.pack(transfer.call, &numbers)?
         } else {
             Vec::new()
         };
-        let sent_ns = self.shared.clock.epoch_ns.get().saturating_add(self.shared.clock.now());
+        let sent_ns = self.kernel.shared.clock.epoch_ns.get().saturating_add(self.kernel.shared.clock.now());
         Ok(Envelope { to, parcels, credentials, sent_ns })
     }
 
@@ -108,15 +108,15 @@ impl Stepper {
     }
 
     fn check_claim(&self, claim @ [id, user, group]: [u32; 3]) -> Result<[u32; 3], Errno> {
-        let own = self.task().credentials();
+        let own = self.kernel.task().credentials();
         if user == u32::MAX || group == u32::MAX {
             Err(Errno::INVAL)
-        } else if id as i32 != self.task().process && !own.may(SYS_ADMIN)
+        } else if id as i32 != self.kernel.task().process && !own.may(SYS_ADMIN)
             || !own.user.three().contains(&user) && !own.may(SETUID)
             || !own.group.three().contains(&group) && !own.may(SETGID)
         {
             Err(Errno::PERM)
-        } else if id != 1 && self.ids.real(id as i32).is_none() {
+        } else if id != 1 && self.kernel.ids.real(id as i32).is_none() {
             Err(Errno(libc::ESRCH))
         } else {
             Ok(claim)
@@ -127,11 +127,11 @@ impl Stepper {
         if numbers.len() > RIGHTS_MAX {
             return Err(Errno::INVAL);
         }
-        self.stack.channels().check_parcels(self.process().limits.soft(libc::RLIMIT_NOFILE))?;
+        self.kernel.net.channels().check_parcels(self.kernel.process().limits.soft(libc::RLIMIT_NOFILE))?;
         let mut files = Vec::new();
         for &number in numbers {
             // A descriptor in flight could not be replaced.
-            self.unshare(call, number)?;
+            self.kernel.unshare(call, number)?;
             files.push((self.descriptor(call, number)?, self.file(call, number)?));
         }
         let parcels = files.into_iter().map(|(real, file)| {
@@ -140,9 +140,10 @@ impl Stepper {
                 File::Channel(channel) => Contents::Channel(channel.id),
                 _ => Contents::Private,
             };
-            let parcel = self.stack.channels().pack(Parcel { real, contents, sender: self.stack.program });
+            let parcel =
+                self.kernel.net.channels().pack(Parcel { real, contents, sender: self.kernel.net.program });
             if contents == Contents::Private {
-                self.descriptors.send(parcel, file);
+                self.kernel.descriptors.send(parcel, file);
             }
             parcel
         });
@@ -152,13 +153,13 @@ impl Stepper {
     /// Gives the caller a descriptor. If that fails, the message counts as truncated.
     fn unpack(&mut self, transfer: &Transfer<'_>, id: Id) -> Option<c_int> {
         let call = transfer.call;
-        let parcel = self.stack.channels().parcel(id).expect("its message is being read").clone();
-        let file = match (parcel.contents, self.descriptors.in_flight(id)) {
+        let parcel = self.kernel.net.channels().parcel(id).expect("its message is being read").clone();
+        let file = match (parcel.contents, self.kernel.descriptors.in_flight(id)) {
             (Contents::Kernel, _) => None,
-            (Contents::Channel(id), _) => Some(File::Channel(Channel::hold(&self.stack, id))),
+            (Contents::Channel(id), _) => Some(File::Channel(Channel::hold(&self.kernel.net, id))),
             (Contents::Private, Some(file)) => Some(file.clone()),
             (Contents::Private, None) => {
-                self.notice(Notice::Refused(FOREIGN_FILE.to_owned()));
+                self.kernel.notice(Notice::Refused(FOREIGN_FILE.to_owned()));
                 return None;
             }
         };
@@ -166,10 +167,10 @@ impl Stepper {
         let number =
             given.inspect_err(|error| log::debug!("stepper: descriptor not received: {error}")).ok()?;
         if matches!(file, Some(File::Terminal(_))) {
-            self.load(call).ok()?;
+            self.kernel.load(call).ok()?;
             self.stop_at_ioctl(call).ok()?;
         }
-        self.descriptors.set(call.process, number, file);
+        self.kernel.descriptors.set(call.process, number, file);
         Some(number)
     }
 
@@ -180,14 +181,14 @@ impl Stepper {
         file: RawFd,
         closes_on_exec: bool,
     ) -> Result<c_int, TraceError> {
-        let limit = self.process().limits.get(libc::RLIMIT_NOFILE)?;
-        self.set_real_limit(call.process, libc::RLIMIT_NOFILE, [u64::MAX; 2])?;
-        let given = self.give_files(call.tracee, &[file], STATE);
-        self.set_real_limit(call.process, libc::RLIMIT_NOFILE, limit)?;
+        let limit = self.kernel.process().limits.get(libc::RLIMIT_NOFILE)?;
+        self.kernel.set_real_limit(call.process, libc::RLIMIT_NOFILE, [u64::MAX; 2])?;
+        let given = self.kernel.give_files(call.tracee, &[file], STATE);
+        self.kernel.set_real_limit(call.process, libc::RLIMIT_NOFILE, limit)?;
         let given = given?[0];
         let command = if closes_on_exec { libc::F_DUPFD_CLOEXEC } else { libc::F_DUPFD };
-        let number = self.inject(call.tracee, libc::SYS_fcntl, &[given, command as u64]);
-        self.inject(call.tracee, libc::SYS_close, &[given])?;
+        let number = self.kernel.inject(call.tracee, libc::SYS_fcntl, &[given, command as u64]);
+        self.kernel.inject(call.tracee, libc::SYS_close, &[given])?;
         Ok(number? as c_int)
     }
 }

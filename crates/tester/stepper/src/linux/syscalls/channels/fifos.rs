@@ -12,14 +12,13 @@ use super::{Action, Call, set_flags};
 use crate::channels::{Kind, Name, Side};
 use crate::host::paths::Target;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::{Channel, File};
 use crate::linux::kernel::signals::RESTART;
 use crate::linux::kernel::threads::Wake;
 use crate::linux::kernel::trace_error::TraceError;
-use crate::linux::syscalls::{opening, proc};
+use crate::linux::syscalls::{Syscall, opening, proc};
 
-impl Stepper {
+impl Syscall<'_> {
     /// The placeholder is opened before the wait, since the name may be gone after it. Linux too reserves the
     /// descriptor first.
     pub(in crate::linux::syscalls) fn open_fifo(
@@ -30,23 +29,23 @@ impl Stepper {
         flags: c_int,
     ) -> Result<Action, Errno> {
         let only_writes = flags & O_ACCMODE == O_WRONLY;
-        if only_writes && flags & O_NONBLOCK != 0 && !self.stack.channels().has_reader(&name) {
+        if only_writes && flags & O_NONBLOCK != 0 && !self.kernel.net.channels().has_reader(&name) {
             return Err(Errno(libc::ENXIO));
         }
         let open_reader = || fs::File::options().read(true).custom_flags(O_NONBLOCK).open(real);
         let _reader = only_writes.then(open_reader).transpose()?;
         let number = self.open_instead(call, real, flags | O_NONBLOCK)?;
         if flags & O_NONBLOCK == 0 {
-            self.try_inject(
+            self.kernel.try_inject(
                 call.tracee,
                 libc::SYS_fcntl,
                 &[number as u64, libc::F_SETFL as u64, flags as u64],
             );
         }
-        let id = self.stack.channels().open_fifo(name, flags);
-        let channel = Channel::hold(&self.stack, id);
+        let id = self.kernel.net.channels().open_fifo(name, flags);
+        let channel = Channel::hold(&self.kernel.net, id);
         channel.change_mode(|mode| set_flags(mode, flags));
-        self.descriptors.reserve(call.process, number as c_int, id);
+        self.kernel.descriptors.reserve(call.process, number as c_int, id);
         self.meet_other_end(call, channel, number as c_int, Wake::Ready)
     }
 
@@ -59,23 +58,23 @@ impl Stepper {
     ) -> Result<Action, Errno> {
         let linked =
             proc::linked_descriptor(call, &targets[0].file.real).filter(|_| flags & libc::O_PATH == 0);
-        let channel = linked.and_then(|(owner, number)| self.descriptors.channel(owner, number));
+        let channel = linked.and_then(|(owner, number)| self.kernel.descriptors.channel(owner, number));
         let changes = flags & O_ACCMODE != libc::O_RDONLY || flags & libc::O_TRUNC != 0;
         if (targets[0].file.is_writable || !changes)
             && let Some(number) = self.open_across_commands(call, &targets[0].file.real, flags)?
         {
             if let Some(Kind::Pipe(end)) = channel.as_ref().map(|it| it.kind) {
-                let id = self.stack.channels().reopen_pipe(end, flags);
+                let id = self.kernel.net.channels().reopen_pipe(end, flags);
                 self.install(call, number, id, flags);
             }
             return Ok(Action::Return(number.into()));
         }
         let action = self.pass_with(call, targets)?;
         if let (Action::Resume, Some(Kind::Pipe(end))) = (&action, channel.as_ref().map(|it| it.kind)) {
-            let result = self.complete(call);
-            self.host.finish(call.tracee);
+            let result = self.kernel.complete(call);
+            self.kernel.interceptor.finish(call.tracee);
             if let Some(number @ 0..) = result {
-                let id = self.stack.channels().reopen_pipe(end, flags);
+                let id = self.kernel.net.channels().reopen_pipe(end, flags);
                 self.install(call, number as c_int, id, flags);
             }
         }
@@ -90,17 +89,17 @@ impl Stepper {
         wake: Wake,
     ) -> Result<Action, Errno> {
         let Kind::Pipe(end) = channel.kind else { unreachable!("only a pipe is opened") };
-        let is_reserved = self.descriptors.is_reserved(call.process, number, channel.id);
+        let is_reserved = self.kernel.descriptors.is_reserved(call.process, number, channel.id);
         if channel.mode().is_nonblocking || channel.table().has_met(end) {
             let number = if is_reserved { number } else { self.replace_placeholder(call, end.reads)? };
-            self.descriptors.set(call.process, number, Some(File::Channel(channel)));
+            self.kernel.descriptors.set(call.process, number, Some(File::Channel(channel)));
             return Ok(Action::Return(number.into()));
         } else if wake == Wake::Ready {
             return Ok(self.wait_on_channel(call, channel, Side::Reading, number as usize));
         }
         if is_reserved {
-            self.try_inject(call.tracee, libc::SYS_close, &[number as u64]);
-            self.forget_files(call.process, number as u32..=number as u32);
+            self.kernel.try_inject(call.tracee, libc::SYS_close, &[number as u64]);
+            self.kernel.forget_files(call.process, number as u32..=number as u32);
         }
         Err(RESTART)
     }

@@ -17,18 +17,18 @@ use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
 use crate::host::view::Last;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::Channel;
+use crate::linux::syscalls::Syscall;
 use crate::linux::syscalls::refused_options::{FILTERS, PRIVILEGED};
 use crate::linux::syscalls::sockets::{FLAGS, SocketOperation, accept_flags, given_address};
 use crate::linux::syscalls::transfers::not_a_socket;
 use crate::shared::clock::TICK_NS;
 use crate::sys::Descriptor;
 
-impl Stepper {
+impl Syscall<'_> {
     pub(in crate::linux::syscalls) fn create_unix_socket(&mut self, call: &Call, kind: c_int) -> Action {
-        if let Some(number @ 0..) = self.complete(call) {
-            let id = self.stack.channels().create_socket(kind & !FLAGS);
+        if let Some(number @ 0..) = self.kernel.complete(call) {
+            let id = self.kernel.net.channels().create_socket(kind & !FLAGS);
             self.install(call, number as c_int, id, kind);
         }
         Action::Resume
@@ -41,11 +41,11 @@ impl Stepper {
         kind: c_int,
         address: u64,
     ) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
+        self.kernel.shared.charge_file_call();
         if family != AF_UNIX {
             return Err(Errno::OPNOTSUPP);
         } else if let Some(numbers) = self.complete_pair(call, address)? {
-            let [one, other] = self.stack.channels().create_pair(kind & !FLAGS, &self.identity());
+            let [one, other] = self.kernel.net.channels().create_pair(kind & !FLAGS, &self.identity());
             self.install(call, numbers[0], one, kind);
             self.install(call, numbers[1], other, kind);
         }
@@ -100,11 +100,11 @@ impl Stepper {
             Err(Errno::INVAL)
         };
         if checked == Err(Errno::AGAIN) && !listener.mode().is_nonblocking {
-            self.shared.clock.spend(TICK_NS);
+            self.kernel.shared.clock.spend(TICK_NS);
             return Ok(self.wait_on_channel(call, listener, Side::Reading, 0));
         }
-        checked.inspect_err(|_| self.shared.charge_poll())?;
-        self.shared.charge_work();
+        checked.inspect_err(|_| self.kernel.shared.charge_poll())?;
+        self.kernel.shared.charge_work();
         let buffer = AddressBuffer::of(call)?.pop();
         // Without a free descriptor, the connection stays in the queue.
         let Some(number) = self.open_placeholder(call, flags) else { return Ok(Action::Resume) };
@@ -128,7 +128,7 @@ impl Stepper {
             && let Some(path) = self.machine_socket(path_in(&given)?)
         {
             let identity = self.identity();
-            self.bridges.connect(&mut socket.table(), socket.id, &path, &identity)?;
+            self.kernel.bridges.connect(&mut socket.table(), socket.id, &path, &identity)?;
             return Ok(Action::Return(0));
         }
         let name = self.name_at(call, &socket, &given)?;
@@ -143,7 +143,7 @@ impl Stepper {
     pub(super) fn bind_for_credentials(&self, socket: &Channel) -> Result<(), Errno> {
         let mut table = socket.table();
         if table.socket(socket.id).is_on(libc::SO_PASSCRED) {
-            table.autobind(socket.id, self.stack.program)?;
+            table.autobind(socket.id, self.kernel.net.program)?;
         }
         Ok(())
     }
@@ -156,10 +156,16 @@ impl Stepper {
         } else if socket.kind == Kind::Socket(libc::SOCK_DGRAM)
             && let Some(path) = self.machine_socket(path)
         {
-            return self.bridges.relay(&mut socket.table(), self.stack.program, &path);
+            return self.kernel.bridges.relay(&mut socket.table(), self.kernel.net.program, &path);
         }
-        self.prepare_files();
-        let file = self.host.locate(call, AT_FDCWD, path, Last::Follow, self)?;
+        self.kernel.prepare_files();
+        let file = self.kernel.interceptor.locate(
+            call,
+            AT_FDCWD,
+            path,
+            Last::Follow,
+            &self.kernel.process_view(),
+        )?;
         let Some(entry) = &file.entry else {
             // The error must not tell which daemons the machine has, such as a name service.
             let is_hidden = ["/run", "/var/run", "/dev/log"].iter().any(|it| file.shown.starts_with(it));
@@ -169,27 +175,27 @@ impl Stepper {
             let metadata = file.real.metadata()?;
             let name = Name::on_machine(&metadata);
             if metadata.file_type().is_socket() && socket.table().is_foreign(&name) {
-                self.notice(Notice::of_machine_socket(&file.shown));
+                self.kernel.notice(Notice::of_machine_socket(&file.shown));
             }
             return Ok(name);
         };
-        let table = self.storage.files.table();
+        let table = self.kernel.storage.files.table();
         let inode = table.existing(entry)?;
-        table.check_access(&self.host.caller, inode, WRITE).map(|()| Name::Own(inode.0))
+        table.check_access(&self.kernel.interceptor.caller, inode, WRITE).map(|()| Name::Own(inode.0))
     }
 
     /// The socket at this path, if it is one of the machine that the program may reach.
     fn machine_socket(&mut self, path: &[u8]) -> Option<PathBuf> {
         let path = Path::new(OsStr::from_bytes(path));
-        let path = self.program.machine_sockets.iter().find(|it| *it == path)?.clone();
-        self.notice(Notice::Leak(format!("talks to the machine's socket {}", path.display())));
+        let path = self.kernel.program.machine_sockets.iter().find(|it| *it == path)?.clone();
+        self.kernel.notice(Notice::Leak(format!("talks to the machine's socket {}", path.display())));
         Some(path)
     }
 
     fn bind_unix(&mut self, call: &Call, socket: &Channel) -> Result<(), Errno> {
         let given = given_address(call)?;
         if given.path() == Some(&[]) {
-            return socket.table().autobind(socket.id, self.stack.program);
+            return socket.table().autobind(socket.id, self.kernel.net.program);
         }
         let path = path_in(&given)?;
         if path[0] == 0 {
@@ -197,23 +203,24 @@ impl Stepper {
             return socket.table().bind(socket.id, name, path);
         }
         let bind = |name| socket.table().bind(socket.id, name, &[path, b"\0"].concat());
-        let file = self.host.locate(call, AT_FDCWD, path, Last::Name, self)?;
+        let file =
+            self.kernel.interceptor.locate(call, AT_FDCWD, path, Last::Name, &self.kernel.process_view())?;
         if let Some(entry) = &file.entry {
-            return self
-                .storage
-                .files
-                .table()
-                .create_socket(&self.host.caller, entry, |it| bind(Name::Own(it.0)));
+            return self.kernel.storage.files.table().create_socket(
+                &self.kernel.interceptor.caller,
+                entry,
+                |it| bind(Name::Own(it.0)),
+            );
         } else if !socket.table().socket(socket.id).address.is_empty() {
             return Err(Errno::INVAL);
-        } else if self.has_root() {
+        } else if self.kernel.has_root() {
             return Err(if file.real.exists() { Errno::ADDRINUSE } else { Errno::NOENT });
         }
-        self.on_file_change(&file.real)?;
+        self.kernel.on_file_change(&file.real)?;
         // Binding the placeholder creates the file with the program's rights, and keeps its inode in use.
-        self.host.enter(call, &self.ids);
-        let result = self.complete(call).ok_or(Errno(libc::ESRCH))?;
-        self.host.finish(call.tracee);
+        self.kernel.interceptor.enter(call, &self.kernel.ids);
+        let result = self.kernel.complete(call).ok_or(Errno(libc::ESRCH))?;
+        self.kernel.interceptor.finish(call.tracee);
         if result != 0 {
             return Err(Errno(-result as c_int));
         }
@@ -233,7 +240,7 @@ impl Stepper {
         let value = call.tracee.read(address, length.min(OPTION_BYTES_MAX) as usize)?;
         if level == SOL_SOCKET && FILTERS.contains(&name) {
             return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
-        } else if self.has_root() && PRIVILEGED.contains(&(level, name)) {
+        } else if self.kernel.has_root() && PRIVILEGED.contains(&(level, name)) {
             return Err(Errno::PERM);
         }
         let mut table = socket.table();
@@ -244,12 +251,12 @@ impl Stepper {
 
     fn abstract_name(&self, socket: &Channel, path: &[u8]) -> Name {
         let kind = socket.table().socket(socket.id).kind;
-        Name::Abstract { program: self.stack.program, kind, bytes: path.to_vec() }
+        Name::Abstract { program: self.kernel.net.program, kind, bytes: path.to_vec() }
     }
 
     fn identity(&self) -> Identity {
         let caller = self.effective_caller();
-        let credentials = [self.task().process as u32, caller.user, caller.group];
+        let credentials = [self.kernel.task().process as u32, caller.user, caller.group];
         Identity { credentials, groups: Rc::clone(&caller.other_groups) }
     }
 }

@@ -10,14 +10,14 @@ use crate::channels::messages::Received;
 use crate::channels::{Kind, Request, Side};
 use crate::host::socket::Address;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
 use crate::linux::kernel::open_files::Channel;
+use crate::linux::syscalls::Syscall;
 use crate::linux::syscalls::control::Control;
 use crate::linux::syscalls::messages::{Message, TRANSFER_BYTES_MAX};
 use crate::linux::syscalls::transfers::{Data, Transfer, gather_from, total};
 use crate::shared::clock::TICK_NS;
 
-impl Stepper {
+impl Syscall<'_> {
     /// The call has already got `done` bytes, or that many messages if it is `recvmmsg`.
     pub(in crate::linux::syscalls) fn read_channel(
         &mut self,
@@ -35,12 +35,12 @@ impl Stepper {
         });
         let waits = result == Err(Errno::AGAIN) && may_wait(transfer, &channel);
         if done > before {
-            self.shared.charge_read(channel.mailbox_flags(), done - before);
+            self.kernel.shared.charge_read(channel.mailbox_flags(), done - before);
         } else if waits {
-            self.shared.clock.spend(TICK_NS);
+            self.kernel.shared.clock.spend(TICK_NS);
         } else {
             // A loop that keeps reading nothing is polling, even if it reads the end of a pipe.
-            self.shared.charge_poll();
+            self.kernel.shared.charge_poll();
         }
         match result {
             Ok(()) => Ok(Action::Return(done as i64)),
@@ -69,9 +69,9 @@ impl Stepper {
             if is_whole { Ok(Action::Return(done as i64)) } else { Err(Errno::AGAIN) }
         });
         if result.is_ok() || done > 0 {
-            self.shared.charge_write(channel.mailbox_flags());
+            self.kernel.shared.charge_write(channel.mailbox_flags());
         } else {
-            self.shared.clock.spend(TICK_NS);
+            self.kernel.shared.clock.spend(TICK_NS);
         }
         match result {
             Err(Errno::AGAIN) if may_wait(transfer, &channel) => {

@@ -16,7 +16,7 @@ use ovid_sorted::SortedMap;
 
 use crate::host::call::Call;
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
+use crate::linux::kernel::Kernel;
 use crate::maps::Mapping;
 
 /// Whether a program can find out that the CPU has the instructions.
@@ -26,7 +26,7 @@ pub(crate) static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
     !can_trap && std::arch::is_x86_feature_detected!("rdrand")
 });
 
-impl Stepper {
+impl Kernel {
     /// Runs an `mmap` if it maps code that has the instructions. Returns whether it has done so.
     pub(crate) fn map_code(&mut self, call: &Call) -> bool {
         let [_, length, access, flags, number, offset] = call.arguments();

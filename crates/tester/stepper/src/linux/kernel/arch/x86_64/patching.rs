@@ -7,11 +7,11 @@
 use super::sites;
 use crate::host::call::{self, Call};
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
+use crate::linux::kernel::Kernel;
 use crate::linux::kernel::trace_error::TraceError;
 use crate::shared::{BASE, STATE};
 
-impl Stepper {
+impl Kernel {
     /// Counts a call that the guest could have taken. The thread ends up at its entry again.
     pub(crate) fn count_site(&mut self, call: &Call) -> Result<(), TraceError> {
         let mut registers = call.registers;

@@ -1,0 +1,103 @@
+//! What the running thread can learn about the processes of its host through /proc.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use super::Kernel;
+use super::credentials::Credentials;
+use super::processes::{Relations, Zombie};
+use crate::host::ProcessIds;
+use crate::host::call::Call;
+use crate::host::tracee::Tracee;
+use crate::shared::clock::{BOOT_NS, SECOND_NS};
+
+/// A `&Kernel` cannot become a `&dyn ProcessIds` itself, because it is unsized.
+pub(crate) struct ProcessView<'a>(&'a Kernel);
+
+impl ProcessIds for ProcessView<'_> {
+    fn real(&self, id: i32) -> Option<Tracee> {
+        self.0.ids.real(id)
+    }
+
+    fn shown(&self, tracee: Tracee) -> i32 {
+        self.0.ids.shown(tracee)
+    }
+
+    fn caller(&self, call: &Call) -> i32 {
+        self.0.ids.caller(call)
+    }
+
+    fn loaded_program(&self, process: Tracee) -> Option<PathBuf> {
+        let address = self.0.processes.get(self.0.ids.shown(process))?.program_address?;
+        process.mappings().into_iter().find(|it| it.range.contains(&address)).map(|it| it.path)
+    }
+
+    fn zombie_folder(&self, id: i32) -> Option<PathBuf> {
+        let folder = self.0.write_zombie_folder(self.0.processes.zombies().find(|it| it.id == id)?);
+        folder.inspect_err(|error| log::warn!("stepper: no folder for a zombie id={id}: {error}")).ok()
+    }
+
+    fn may_inspect(&self, process: Tracee) -> bool {
+        let Some(own) = self.0.task().credentials.as_ref().filter(|_| process != self.0.task().tracee) else {
+            return true;
+        };
+        let target = self.0.processes.get(self.0.ids.shown(process));
+        target.is_some_and(|it| own.may_inspect(&self.0.credentials_of(process), it.is_dumpable))
+    }
+}
+
+impl Kernel {
+    pub(crate) fn process_view(&self) -> ProcessView<'_> {
+        ProcessView(self)
+    }
+
+    /// A path by which a process's program can be opened, and the one that its mappings have.
+    pub(crate) fn executable_of(&self, tracee: Tracee) -> (PathBuf, PathBuf) {
+        if let Some(path) = self.process_view().loaded_program(tracee) {
+            return (path.clone(), path);
+        }
+        let link = tracee.proc_path("exe");
+        let path = link.read_link().unwrap_or_default();
+        (link, path)
+    }
+
+    /// Those of a process's oldest thread.
+    pub(crate) fn credentials_of(&self, process: Tracee) -> Rc<Credentials> {
+        let oldest = self.tasks.values().filter(|task| task.tracee == process).min_by_key(|task| task.id);
+        oldest.map(crate::linux::kernel::threads::Task::credentials).unwrap_or_default()
+    }
+
+    /// Writes a zombie's folder, and returns its real path. The real kernel has none, because every process
+    /// is reaped at once.
+    pub(crate) fn write_zombie_folder(&self, zombie: Zombie) -> io::Result<PathBuf> {
+        let Zombie { id, status, user, relations: Relations { parent, group, session, .. }, .. } = zombie;
+        let (name, zeros) = (zombie.name(), |count| " 0".repeat(count));
+        // The fields from the 7th on: the terminal, counters, the priority, one thread, and the start. The
+        // 38th is the signal to the parent, and the 52nd the status.
+        let rest = format!("0 -1{} 20 0 1 0 {}{} 17{}", zeros(9), BOOT_NS / JIFFY_NS, zeros(15), zeros(13));
+        let users = format!("\t{user}").repeat(4);
+        let files = [
+            ("stat", format!("{id} ({name}) Z {parent} {group} {session} {rest} {status}\n")),
+            ("statm", format!("0{}\n", zeros(6))),
+            ("cmdline", String::new()),
+            ("comm", format!("{name}\n")),
+            (
+                "status",
+                format!(
+                    "Name:\t{name}\nState:\tZ (zombie)\nTgid:\t{id}\nPid:\t{id}\nPPid:\t{parent}\nUid:{users}\n\
+                     Threads:\t1\n"
+                ),
+            ),
+        ];
+        let mut real = PathBuf::new();
+        for (file, text) in files {
+            real = self.private.generate(Path::new(&format!("/proc/{id}/{file}")), &text)?;
+        }
+        real.pop();
+        Ok(real)
+    }
+}
+
+/// The unit of the times in `/proc` and `times`.
+pub(crate) const JIFFY_NS: u64 = SECOND_NS / 100;

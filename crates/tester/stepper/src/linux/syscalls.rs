@@ -54,30 +54,32 @@ use crate::shared::Phase;
 use crate::shared::clock::TICK_NS;
 use crate::{Notice, host};
 
-/// What a handler can reach. It has no path to the scheduler, the tracer or the snapshots.
+/// A call of the running thread, with all that its handler can reach. There is no path to the scheduler, the tracer or the snapshots.
 struct Syscall<'a> {
     kernel: &'a mut Kernel,
+    call: &'a Call,
 }
 
 /// Decides about a call of the running thread, whose process is at the seccomp stop.
 pub(super) fn dispatch(kernel: &mut Kernel, call: &Call) -> Result<Action, Errno> {
-    Syscall { kernel }.dispatch(call)
+    Syscall { kernel, call }.dispatch()
 }
 
 /// Completes a call whose wait is over. If it has to wait again, it keeps its deadline.
 pub(super) fn end_wait(kernel: &mut Kernel, wait: Wait, wake: Wake) -> Result<Action, Errno> {
-    Syscall { kernel }.end_wait(wait, wake)
+    let call = wait.call;
+    Syscall { kernel, call: &call }.end_wait(wait, wake)
 }
 
 /// Makes the last changes to a call that the real kernel is about to run.
 pub(super) fn pass(kernel: &mut Kernel, call: &Call) {
-    Syscall { kernel }.pass(call);
+    Syscall { kernel, call }.pass();
 }
 
 /// Whether no other thread or server can tell that a call has happened: bookkeeping, reading a file, and
 /// logging.
 pub(super) fn is_unobservable(kernel: &mut Kernel, call: &Call) -> bool {
-    Syscall { kernel }.is_unobservable(call)
+    Syscall { kernel, call }.is_unobservable()
 }
 
 impl Call {
@@ -87,25 +89,25 @@ impl Call {
 }
 
 impl Syscall<'_> {
-    fn is_unobservable(&mut self, call: &Call) -> bool {
-        let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
-        match call.number() {
+    fn is_unobservable(&mut self) -> bool {
+        let [first, second, third, ..] = self.call.arguments().map(|argument| argument as i32);
+        match self.call.number() {
             libc::SYS_open => second & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_openat => third & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_read | libc::SYS_pread64 => {
-                self.kernel.descriptors.is_untracked_file(call.process, first)
+                self.kernel.descriptors.is_untracked_file(self.call.process, first)
             }
             // Python lists folders to find a module, such as pdb, unless it still has their listings.
             libc::SYS_close => {
-                self.kernel.descriptors.is_untracked_file(call.process, first)
+                self.kernel.descriptors.is_untracked_file(self.call.process, first)
                     || self.kernel.process().language == super::kernel::language::Language::Python
-                        && self.kernel.descriptors.is_folder(call.process, first)
+                        && self.kernel.descriptors.is_folder(self.call.process, first)
             }
             libc::SYS_write | libc::SYS_writev
                 if matches!(first, 1 | 2)
-                    && self.kernel.descriptors.channel(call.process, first).is_none() =>
+                    && self.kernel.descriptors.channel(self.call.process, first).is_none() =>
             {
-                let metadata = self.descriptor(call, first).ok().and_then(|it| it.metadata().ok());
+                let metadata = self.descriptor(first).ok().and_then(|it| it.metadata().ok());
                 metadata
                     .and_then(|it| self.kernel.streams.output_stream(&it))
                     .is_some_and(|stream| self.kernel.streams.is_log(stream))
@@ -115,20 +117,20 @@ impl Syscall<'_> {
         }
     }
 
-    fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
-        if let Some(pause) = self.kernel.pause_start(call) {
+    fn dispatch(&mut self) -> Result<Action, Errno> {
+        if let Some(pause) = self.kernel.pause_start(self.call) {
             return Ok(pause);
         }
-        if self.touches_kernel(call) {
+        if self.touches_kernel() {
             self.kernel.catch_up_with_kernel();
             self.kernel.touch_files();
             self.kernel.prepare_files();
         }
-        let action = match handlers::of(call.number()) {
-            Some(handler) => handler(self, call),
-            None => self.reject(call.number()),
+        let action = match handlers::of(self.call.number()) {
+            Some(handler) => handler(self),
+            None => self.reject(self.call.number()),
         };
-        self.kernel.descriptors.note_use(call.process, call.arguments()[0] as i32);
+        self.kernel.descriptors.note_use(self.call.process, self.call.arguments()[0] as i32);
         self.kernel.check_files();
         self.kernel.report_hangups();
         self.kernel.settle_channels();
@@ -148,26 +150,26 @@ impl Syscall<'_> {
     }
 
     /// Handles `getcwd` and `uname`, which the interceptor answers when they are passed.
-    fn pass_to_interceptor(&self, _: &Call) -> Action {
+    fn pass_to_interceptor(&self) -> Action {
         self.kernel.shared.charge_file_call();
         Action::Pass
     }
 
-    fn pass(&mut self, call: &Call) {
-        let number = call.number();
+    fn pass(&mut self) {
+        let number = self.call.number();
         if host::paths::is_handled(number) || host::sockets::is_handled(number) {
-            self.kernel.interceptor.enter(call, &self.kernel.ids);
+            self.kernel.interceptor.enter(self.call, &self.kernel.ids);
         }
     }
 
     /// Whether a call may change what a `poll` of the kernel's files finds.
-    fn touches_kernel(&self, call: &Call) -> bool {
-        let (row, arguments) = (table::row(call.number()), call.arguments());
+    fn touches_kernel(&self) -> bool {
+        let (row, arguments) = (table::row(self.call.number()), self.call.arguments());
         if row.has(Flag::Streaming) {
-            let file = self.kernel.descriptors.emulated(call.process, arguments[0] as i32);
+            let file = self.kernel.descriptors.emulated(self.call.process, arguments[0] as i32);
             !matches!(file, Some(File::Socket(_) | File::Channel(_)))
         } else if row.has(Flag::Quick) {
-            !crate::shared::quick::is_quick(call.number(), arguments)
+            !crate::shared::quick::is_quick(self.call.number(), arguments)
         } else {
             !row.has(Flag::Polling)
         }
@@ -182,7 +184,7 @@ impl Syscall<'_> {
     fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
         let deadline_ns = wait.deadline_ns;
         let is_lock = matches!(wait.until, Until::Lock(_));
-        if self.touches_kernel(&wait.call) {
+        if self.touches_kernel() {
             self.kernel.prepare_files();
             self.kernel.touch_files();
         }
@@ -200,28 +202,26 @@ impl Syscall<'_> {
 
     /// `signal(7)` says which calls a signal lets restart.
     fn continue_call(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
-        let Wait { call, until, deadline_ns, closes, .. } = wait;
+        let Wait { until, deadline_ns, closes, .. } = wait;
         // Another thread may have closed a descriptor of the call, and its number may be in use again.
         let may_be_stale = closes != self.kernel.descriptors.closes();
-        let is_aio = call.number() == libc::SYS_io_getevents;
+        let is_aio = self.call.number() == libc::SYS_io_getevents;
         match (until, wake) {
-            (Until::Files(_), _) => self.end_poll(&call, wake, deadline_ns),
+            (Until::Files(_), _) => self.end_poll(wake, deadline_ns),
             (Until::Socket { interest: Interest { file: File::Socket(socket), .. }, done, .. }, _) => {
-                self.end_socket_wait(&call, (socket, done), wake, deadline_ns.is_some())
+                self.end_socket_wait((socket, done), wake, deadline_ns.is_some())
             }
-            (Until::Channel(blocked), _) => {
-                self.end_channel_wait(&call, blocked, wake, deadline_ns.is_some())
-            }
+            (Until::Channel(blocked), _) => self.end_channel_wait(blocked, wake, deadline_ns.is_some()),
             (Until::Retry(_) | Until::Change(_), Wake::Ready)
-            | (Until::Lock(_), Wake::Ready | Wake::Timeout) => self.dispatch(&call),
-            (Until::Change(_), Wake::Timeout) if is_aio => self.take_completions(&call),
+            | (Until::Lock(_), Wake::Ready | Wake::Timeout) => self.dispatch(),
+            (Until::Change(_), Wake::Timeout) if is_aio => self.take_completions(),
             (Until::Retry(Interest { file: File::Terminal(_), .. }), Wake::Timeout) => Ok(Action::Return(0)),
             (Until::Change(_), Wake::Signal) => Err(Errno(libc::EINTR)),
             (Until::Retry(_) | Until::Change(_), Wake::Timeout) => Err(Errno::AGAIN),
-            (Until::Input(file), Wake::Ready) if may_be_stale => self.finish_transfer(&call, &file),
+            (Until::Input(file), Wake::Ready) if may_be_stale => self.finish_transfer(&file),
             (Until::Input(_), Wake::Ready) => Ok(Action::Pass),
-            (Until::Exit(_), Wake::Ready) => self.wait_for_child(&call),
-            (Until::Signal(set), Wake::Ready | Wake::Timeout) => self.accept_signal(&call, set),
+            (Until::Exit(_), Wake::Ready) => self.wait_for_child(),
+            (Until::Signal(set), Wake::Ready | Wake::Timeout) => self.accept_signal(set),
             (Until::Signal(_), _) => Err(Errno::INTR),
             (Until::Retry(_), _) if deadline_ns.is_some() => Err(Errno::INTR),
             _ => Err(RESTART),

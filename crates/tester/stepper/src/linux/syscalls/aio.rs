@@ -39,51 +39,45 @@ impl Completions {
 
 impl Syscall<'_> {
     /// `address` receives the new context.
-    pub(super) fn create_aio_context(
-        &mut self,
-        call: &Call,
-        capacity: u32,
-        address: u64,
-    ) -> Result<Action, Errno> {
+    pub(super) fn create_aio_context(&mut self, capacity: u32, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        if capacity == 0 || call.tracee.read_words(address)? != [0] {
+        if capacity == 0 || self.call.tracee.read_words(address)? != [0] {
             return Err(Errno::INVAL);
         }
-        let Some(context @ 0..) = self.map_instead(call, 4096, libc::MAP_PRIVATE) else {
+        let Some(context @ 0..) = self.map_instead(4096, libc::MAP_PRIVATE) else {
             return Ok(Action::Resume);
         };
-        self.kernel.aio.contexts.insert((call.process, context as u64), VecDeque::new());
-        call.finish(
-            call.tracee.write_words(address, &[context as u64]).map_or(-i64::from(libc::EFAULT), |()| 0),
+        self.kernel.aio.contexts.insert((self.call.process, context as u64), VecDeque::new());
+        self.call.finish(
+            self.call.tracee.write_words(address, &[context as u64]).map_or(-i64::from(libc::EFAULT), |()| 0),
         );
         Ok(Action::Resume)
     }
 
-    pub(super) fn destroy_aio_context(&mut self, call: &Call, context: u64) -> Result<Action, Errno> {
+    pub(super) fn destroy_aio_context(&mut self, context: u64) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        self.kernel.aio.contexts.remove(&(call.process, context)).ok_or(Errno::INVAL)?;
+        self.kernel.aio.contexts.remove(&(self.call.process, context)).ok_or(Errno::INVAL)?;
         self.kernel.progress.changes += 1;
-        self.kernel.run_instead(call, libc::SYS_munmap, [context, 4096, 0, 0, 0, 0]);
+        self.kernel.run_instead(self.call, libc::SYS_munmap, [context, 4096, 0, 0, 0, 0]);
         Ok(Action::Resume)
     }
 
     /// `blocks` is the address of `count` pointers to a `struct iocb`.
     pub(super) fn submit_operations(
         &mut self,
-        call: &Call,
         context: u64,
         count: u64,
         blocks: u64,
     ) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        self.kernel.aio.contexts.get(&(call.process, context)).ok_or(Errno::INVAL)?;
+        self.kernel.aio.contexts.get(&(self.call.process, context)).ok_or(Errno::INVAL)?;
         if let Some(stall) = self.stall_before_change(|it| it.disk_use("write", None, 0)) {
             return Ok(stall);
         }
         self.kernel.shared.note_progress();
         for index in 0..count {
-            let block = call.tracee.read_words(blocks.wrapping_add(8 * index));
-            if let Err(errno) = block.and_then(|[block]| self.submit(call, context, block)) {
+            let block = self.call.tracee.read_words(blocks.wrapping_add(8 * index));
+            if let Err(errno) = block.and_then(|[block]| self.submit(context, block)) {
                 return if index == 0 { Err(errno) } else { Ok(Action::Return(index as i64)) };
             }
         }
@@ -91,43 +85,44 @@ impl Syscall<'_> {
     }
 
     /// Linux cannot cancel operations on files either.
-    pub(super) fn cancel_operation(&self, _: &Call) -> Result<Action, Errno> {
+    pub(super) fn cancel_operation(&self) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         Err(Errno::INVAL)
     }
 
-    pub(super) fn await_completions(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn await_completions(&mut self) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        let Completions { context, count_min, timeout, .. } = Completions::of(call);
-        if self.kernel.aio.contexts.get(&(call.process, context)).ok_or(Errno::INVAL)?.len() as u64
+        let Completions { context, count_min, timeout, .. } = Completions::of(self.call);
+        if self.kernel.aio.contexts.get(&(self.call.process, context)).ok_or(Errno::INVAL)?.len() as u64
             >= count_min
         {
-            return self.take_completions(call);
+            return self.take_completions();
         }
-        let timeout_ns = (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
+        let timeout_ns =
+            (timeout != 0).then(|| Layout::Timespec.decode(self.call.tracee.read_words(timeout)?));
         let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
-        Ok(call.wait(Until::Change(self.kernel.progress.changes), deadline_ns))
+        Ok(self.call.wait(Until::Change(self.kernel.progress.changes), deadline_ns))
     }
 
-    pub(super) fn take_completions(&mut self, call: &Call) -> Result<Action, Errno> {
-        let Completions { context, count_max, buffer, .. } = Completions::of(call);
-        let events = self.kernel.aio.contexts.get_mut(&(call.process, context)).ok_or(Errno::INVAL)?;
+    pub(super) fn take_completions(&mut self) -> Result<Action, Errno> {
+        let Completions { context, count_max, buffer, .. } = Completions::of(self.call);
+        let events = self.kernel.aio.contexts.get_mut(&(self.call.process, context)).ok_or(Errno::INVAL)?;
         let taken: Vec<Event> = events.drain(..events.len().min(count_max as usize)).collect();
         if taken.is_empty() {
             self.kernel.shared.charge_poll();
         } else {
-            call.tracee.write_words(buffer, taken.as_flattened())?;
+            self.call.tracee.write_words(buffer, taken.as_flattened())?;
         }
         Ok(Action::Return(taken.len() as i64))
     }
 
     /// Starts the operation whose `struct iocb` is at the address `block`.
-    fn submit(&mut self, call: &Call, context: u64, block: u64) -> Result<(), Errno> {
+    fn submit(&mut self, context: u64, block: u64) -> Result<(), Errno> {
         let [data, key_and_flags, command, buffer, length, offset, _, notification] =
-            call.tracee.read_words(block)?;
+            self.call.tracee.read_words(block)?;
         let operation = command as u16;
         let number = (command >> 32) as i32;
-        let file = self.descriptor(call, number)?;
+        let file = self.descriptor(number)?;
         let metadata = file.metadata()?;
         if operation == POLL || !metadata.is_file() && !metadata.is_dir() {
             return self.refuse("uses asynchronous I/O on something other than a file", libc::EINVAL);
@@ -135,24 +130,24 @@ impl Syscall<'_> {
             return Err(Errno::AGAIN);
         }
         let eventfd = (notification & 1 == 1)
-            .then(|| match self.file(call, (notification >> 32) as i32)? {
+            .then(|| match self.file((notification >> 32) as i32)? {
                 File::Channel(channel) if channel.kind == Kind::Counter => Ok(channel),
                 _ => Err(Errno::INVAL),
             })
             .transpose()?;
         let buffers = match operation {
-            READ_VECTOR | WRITE_VECTOR => vector(call.tracee, buffer, length)?,
+            READ_VECTOR | WRITE_VECTOR => vector(self.call.tracee, buffer, length)?,
             _ => vec![(buffer, length)],
         };
         let flags = (key_and_flags >> 32) as i32;
         let inode = self.kernel.inode_of(&file);
         let (mut result, scope) = match operation {
-            READ | READ_VECTOR => (read(call.tracee, &file, &buffers, offset), None),
+            READ | READ_VECTOR => (read(self.call.tracee, &file, &buffers, offset), None),
             WRITE | WRITE_VECTOR if file.flags() & libc::O_ACCMODE == libc::O_RDONLY => {
                 return Err(Errno(libc::EBADF));
             }
             WRITE | WRITE_VECTOR => {
-                let bytes = gather_from(call.tracee, &buffers, 0, usize::MAX)?;
+                let bytes = gather_from(self.call.tracee, &buffers, 0, usize::MAX)?;
                 let appends = file.flags() & libc::O_APPEND != 0;
                 let start = if appends { metadata.len() } else { offset };
                 let change = Change::Write(start..start.saturating_add(bytes.len() as u64));
@@ -181,7 +176,7 @@ impl Syscall<'_> {
         }
         let result = result.map_or_else(|Errno(errno)| -i64::from(errno) as u64, |count| count as u64);
         self.kernel.aio.running.push(Operation {
-            context: (call.process, context),
+            context: (self.call.process, context),
             due_ns: self.kernel.shared.clock.now() + duration_ns,
             event: [data, block, result, 0],
             sync,

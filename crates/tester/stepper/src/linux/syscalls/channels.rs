@@ -29,26 +29,26 @@ use crate::linux::kernel::table::{self, Flag};
 use crate::linux::kernel::threads::{Blocked, Until, Wake};
 
 impl Syscall<'_> {
-    pub(super) fn channel_of(&self, call: &Call, fd: c_int) -> Option<Rc<Channel>> {
-        self.kernel.descriptors.channel(call.process, fd)
+    pub(super) fn channel_of(&self, fd: c_int) -> Option<Rc<Channel>> {
+        self.kernel.descriptors.channel(self.call.process, fd)
     }
 
-    pub(super) fn create_counter(&mut self, call: &Call, value: u32, flags: c_int) -> Action {
+    pub(super) fn create_counter(&mut self, value: u32, flags: c_int) -> Action {
         self.kernel.shared.charge_file_call();
-        if let Some(number @ 0..) = self.kernel.complete(call) {
+        if let Some(number @ 0..) = self.kernel.complete(self.call) {
             let is_semaphore = flags & libc::EFD_SEMAPHORE != 0;
             let id = self.kernel.net.channels().create_counter(value, is_semaphore);
-            self.install(call, number as c_int, id, flags);
+            self.install(number as c_int, id, flags);
         }
         Action::Resume
     }
 
-    pub(super) fn create_pipe(&mut self, call: &Call, address: u64, flags: c_int) -> Result<Action, Errno> {
+    pub(super) fn create_pipe(&mut self, address: u64, flags: c_int) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        if let Some(numbers) = self.complete_pair(call, address)? {
+        if let Some(numbers) = self.complete_pair(address)? {
             let [reader, writer] = self.kernel.net.channels().create_pipe();
-            self.install(call, numbers[0], reader, flags);
-            self.install(call, numbers[1], writer, flags);
+            self.install(numbers[0], reader, flags);
+            self.install(numbers[1], writer, flags);
         }
         Ok(Action::Resume)
     }
@@ -56,7 +56,6 @@ impl Syscall<'_> {
     /// Handles `F_SETFL`, and the commands of `fcntl` that concern SIGIO or a pipe's capacity.
     pub(super) fn control_channel(
         &mut self,
-        call: &Call,
         fd: c_int,
         channel: &Channel,
         command: c_int,
@@ -89,11 +88,13 @@ impl Syscall<'_> {
             (F_GETSIG, _) => return Ok(Action::Return(mode.signal.into())),
             (F_SETOWN, _) => self.set_owner(channel, decode_owner(value))?,
             (F_SETOWN_EX, _) => {
-                let [fields] = call.tracee.read_words(address)?;
+                let [fields] = self.call.tracee.read_words(address)?;
                 self.set_owner(channel, [fields as c_int, (fields >> 32) as c_int])?;
             }
             (F_GETOWN, _) => return Ok(Action::Return(encode_owner(owner).into())),
-            (F_GETOWN_EX, _) => call.tracee.write(address, owner.map(c_int::to_ne_bytes).as_flattened())?,
+            (F_GETOWN_EX, _) => {
+                self.call.tracee.write(address, owner.map(c_int::to_ne_bytes).as_flattened())?
+            }
             // The placeholder has the right error.
             _ => return Ok(Action::Pass),
         }
@@ -103,16 +104,15 @@ impl Syscall<'_> {
     /// Handles the requests of `ioctl` that are a socket's `F_SETOWN` and `F_GETOWN`.
     pub(super) fn control_socket_owner(
         &mut self,
-        call: &Call,
         fd: c_int,
         address: u64,
         sets: bool,
     ) -> Result<Action, Errno> {
-        let channel = self.channel_of(call, fd).filter(|it| matches!(it.kind, Kind::Socket(_)));
-        if channel.is_none() && self.socket_of(call, fd).is_none() {
-            return self.file(call, fd).and(Err(Errno(libc::ENOTTY)));
+        let channel = self.channel_of(fd).filter(|it| matches!(it.kind, Kind::Socket(_)));
+        if channel.is_none() && self.socket_of(fd).is_none() {
+            return self.file(fd).and(Err(Errno(libc::ENOTTY)));
         }
-        let given = sets.then(|| call.tracee.read_u32(address)).transpose()?;
+        let given = sets.then(|| self.call.tracee.read_u32(address)).transpose()?;
         let owner = match (channel, given) {
             (Some(channel), Some(id)) => {
                 return self.set_owner(&channel, decode_owner(id as c_int)).map(|()| Action::Return(0));
@@ -123,39 +123,41 @@ impl Syscall<'_> {
                 let arguments =
                     [fd as u64, F_SETOWN as u64, self.kernel.ids.real_argument(id.into())?, 0, 0, 0];
                 self.kernel.signals.expect_sigio();
-                self.kernel.run_instead(call, libc::SYS_fcntl, arguments);
+                self.kernel.run_instead(self.call, libc::SYS_fcntl, arguments);
                 return Ok(Action::Resume);
             }
             (None, None) => {
-                match self.kernel.run_instead(call, libc::SYS_fcntl, [fd as u64, F_GETOWN as u64, 0, 0, 0, 0])
-                {
+                match self.kernel.run_instead(
+                    self.call,
+                    libc::SYS_fcntl,
+                    [fd as u64, F_GETOWN as u64, 0, 0, 0, 0],
+                ) {
                     Some(real @ 1..) => self.kernel.ids.shown(Tracee(real as c_int)),
                     _ => 0,
                 }
             }
         };
-        call.tracee.write(address, &owner.to_ne_bytes()).map(|()| Action::Return(0))
+        self.call.tracee.write(address, &owner.to_ne_bytes()).map(|()| Action::Return(0))
     }
 
     /// Continues a call whose wait on a channel is over.
     pub(super) fn end_channel_wait(
         &mut self,
-        call: &Call,
         Blocked { channel, side, done, .. }: Blocked,
         wake: Wake,
         has_timeout: bool,
     ) -> Result<Action, Errno> {
-        match (call.number(), wake) {
+        match (self.call.number(), wake) {
             (number, _) if table::row(number).has(Flag::Opening) => {
-                self.meet_other_end(call, channel, done as c_int, wake)
+                self.meet_other_end(channel, done as c_int, wake)
             }
-            (libc::SYS_connect, Wake::Ready) => self.connect_unix(call, channel),
-            (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_unix(call, channel),
+            (libc::SYS_connect, Wake::Ready) => self.connect_unix(channel),
+            (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_unix(channel),
             (_, Wake::Ready) if side == Side::Writing => {
-                self.write_channel(&Transfer::of(call), channel, done)
+                self.write_channel(&Transfer::of(self.call), channel, done)
             }
-            (_, Wake::Ready) => self.read_channel(&Transfer::of(call), channel, done),
-            _ if done > 0 => transfers::end_early(&Transfer::of(call), done),
+            (_, Wake::Ready) => self.read_channel(&Transfer::of(self.call), channel, done),
+            _ if done > 0 => transfers::end_early(&Transfer::of(self.call), done),
             (_, Wake::Timeout) => Err(Errno::AGAIN),
             (_, Wake::Signal) => Err(if has_timeout { Errno::INTR } else { RESTART }),
         }
@@ -169,28 +171,28 @@ impl Syscall<'_> {
         self.timeout_deadline(value)
     }
 
-    fn wait_on_channel(&mut self, call: &Call, channel: Rc<Channel>, side: Side, done: usize) -> Action {
+    fn wait_on_channel(&mut self, channel: Rc<Channel>, side: Side, done: usize) -> Action {
         let deadline_ns = self.channel_deadline(&channel, side);
         let wakes = channel.table().wakes(channel.id, side);
-        call.wait(Until::Channel(Blocked { channel, side, wakes, done }), deadline_ns)
+        self.call.wait(Until::Channel(Blocked { channel, side, wakes, done }), deadline_ns)
     }
 
     /// Runs a call that stores two new descriptors at `address`, and returns them unless it fails.
-    fn complete_pair(&mut self, call: &Call, address: u64) -> Result<Option<[c_int; 2]>, Errno> {
+    fn complete_pair(&mut self, address: u64) -> Result<Option<[c_int; 2]>, Errno> {
         // The kernel can write to a page that the stepper cannot read, which would leave them untracked.
-        call.tracee.read_words::<1>(address)?;
-        if self.kernel.complete(call) != Some(0) {
+        self.call.tracee.read_words::<1>(address)?;
+        if self.kernel.complete(self.call) != Some(0) {
             return Ok(None);
         }
-        let [numbers] = call.tracee.read_words(address)?;
+        let [numbers] = self.call.tracee.read_words(address)?;
         Ok(Some([numbers as c_int, (numbers >> 32) as c_int]))
     }
 
     /// Makes a placeholder stand for a new channel.
-    fn install(&mut self, call: &Call, number: c_int, id: Id, flags: c_int) {
+    fn install(&mut self, number: c_int, id: Id, flags: c_int) {
         let channel = Channel::hold(&self.kernel.net, id);
         channel.change_mode(|mode| set_flags(mode, flags));
-        self.kernel.descriptors.set(call.process, number, Some(File::Channel(channel)));
+        self.kernel.descriptors.set(self.call.process, number, Some(File::Channel(channel)));
     }
 
     fn set_owner(&self, channel: &Channel, owner @ [kind, id]: [c_int; 2]) -> Result<(), Errno> {

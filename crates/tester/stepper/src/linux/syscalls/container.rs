@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use libc::{O_ACCMODE, O_RDONLY, O_WRONLY};
 
 use super::requests::Request;
-use super::{Call, Syscall, names, proc, status};
+use super::{Syscall, names, proc, status};
 use crate::EPOCH_NS;
 use crate::capabilities::FOWNER;
 use crate::files::attributes::{DISK_DEVICE, MEMORY_DEVICE, Status};
@@ -29,7 +29,6 @@ impl Syscall<'_> {
     /// Returns the result of a call on names or attributes, unless it is the same as for any other host.
     pub(super) fn answer_in_container(
         &mut self,
-        call: &Call,
         request: &Request,
         flags: i32,
         target: &Target,
@@ -39,29 +38,30 @@ impl Syscall<'_> {
         } else if target.name.is_empty() && flags & libc::AT_EMPTY_PATH == 0 {
             return Err(Errno::NOENT);
         }
-        let path = self.path_for_stepper(call, target);
+        let path = self.path_for_stepper(target);
         if let Request::ReadLink(buffer, capacity) = *request {
             let is_program = procfs::owner(&path).is_some() && path.ends_with("exe");
             let Ok(real) = fs::read_link(&path) else { return Ok(None) };
-            let shown = self
-                .kernel
-                .interceptor
-                .shown(&Procfs { call, ids: &self.kernel.process_view() }.magic_target(&path, real)?);
-            return is_program.then(|| names::write_link(call, bytes(&shown), buffer, capacity)).transpose();
+            let shown = self.kernel.interceptor.shown(
+                &Procfs { call: self.call, ids: &self.kernel.process_view() }.magic_target(&path, real)?,
+            );
+            return is_program
+                .then(|| names::write_link(self.call, bytes(&shown), buffer, capacity))
+                .transpose();
         }
         let follows = target.name.is_empty() || flags & libc::AT_SYMLINK_NOFOLLOW == 0;
         let real = if follows { path.metadata() } else { path.symlink_metadata() }?;
-        let Some(status) = self.status_in_container(call, target, &real, follows) else {
+        let Some(status) = self.status_in_container(target, &real, follows) else {
             return if matches!(request, Request::Status { .. }) { Ok(None) } else { Err(Errno::OPNOTSUPP) };
         };
         let caller = &self.kernel.interceptor.caller;
         match *request {
             Request::Status { buffer, is_extended } if status.kind == Kind::Device => {
                 let number = (libc::major(real.rdev()), libc::minor(real.rdev()));
-                status::write_device(call.tracee, buffer, &status, number, is_extended)?;
+                status::write_device(self.call.tracee, buffer, &status, number, is_extended)?;
             }
             Request::Status { buffer, is_extended } => {
-                status::write(call.tracee, buffer, &status, is_extended)?;
+                status::write(self.call.tracee, buffer, &status, is_extended)?;
             }
             Request::Access(wanted) => self.check_in_container(&path, &status, wanted)?,
             Request::SetOwner(user, group) => {
@@ -87,13 +87,8 @@ impl Syscall<'_> {
     }
 
     /// Checks an `open`.
-    pub(super) fn admit_in_container(
-        &mut self,
-        call: &Call,
-        target: &Target,
-        flags: i32,
-    ) -> Result<(), Errno> {
-        let path = self.path_for_stepper(call, target);
+    pub(super) fn admit_in_container(&mut self, target: &Target, flags: i32) -> Result<(), Errno> {
+        let path = self.path_for_stepper(target);
         let wanted = match flags & O_ACCMODE {
             _ if flags & libc::O_PATH != 0 => return Ok(()),
             O_RDONLY => READ,
@@ -106,23 +101,17 @@ impl Syscall<'_> {
             return Err(Errno::ACCES);
         }
         // A missing file may be one that is generated.
-        let status =
-            path.metadata().ok().and_then(|real| self.status_in_container(call, target, &real, true));
+        let status = path.metadata().ok().and_then(|real| self.status_in_container(target, &real, true));
         status.map_or(Ok(()), |status| self.check_in_container(&path, &status, wanted))
     }
 
     /// Opens another process's file in /proc for the caller, if Landlock may refuse that. Each command is in
     /// a domain of its own.
-    pub(super) fn open_across_commands(
-        &mut self,
-        call: &Call,
-        real: &Path,
-        flags: i32,
-    ) -> Result<Option<i32>, Errno> {
-        let is_guarded = is_private(real) || proc::linked_descriptor(call, real).is_some();
+    pub(super) fn open_across_commands(&mut self, real: &Path, flags: i32) -> Result<Option<i32>, Errno> {
+        let is_guarded = is_private(real) || proc::linked_descriptor(self.call, real).is_some();
         if !self.kernel.has_root()
             || !is_guarded
-            || procfs::owner(real).is_none_or(|owner| owner == call.process)
+            || procfs::owner(real).is_none_or(|owner| owner == self.call.process)
         {
             return Ok(None);
         }
@@ -132,7 +121,7 @@ impl Syscall<'_> {
             .write(mode != O_RDONLY)
             .custom_flags(flags)
             .open(real)?;
-        let given = self.give_lowest(call, file.as_raw_fd(), flags & libc::O_CLOEXEC != 0);
+        let given = self.give_lowest(file.as_raw_fd(), flags & libc::O_CLOEXEC != 0);
         given.map(Some).map_err(|error| {
             log::debug!("stepper: file of another process not opened: {error}");
             Errno(libc::EMFILE)
@@ -170,26 +159,20 @@ impl Syscall<'_> {
         text
     }
 
-    fn path_for_stepper(&self, call: &Call, target: &Target) -> PathBuf {
-        match call.fd() {
+    fn path_for_stepper(&self, target: &Target) -> PathBuf {
+        match self.call.fd() {
             _ if !target.name.is_empty() => {
-                Procfs { call, ids: &self.kernel.process_view() }.for_supervisor(&target.file.real)
+                Procfs { call: self.call, ids: &self.kernel.process_view() }.for_supervisor(&target.file.real)
             }
-            libc::AT_FDCWD => call.tracee.proc_path("cwd"),
-            number => call.tracee.proc_path(&format!("fd/{number}")),
+            libc::AT_FDCWD => self.call.tracee.proc_path("cwd"),
+            number => self.call.tracee.proc_path(&format!("fd/{number}")),
         }
     }
 
     /// `None` for a file without a kind, such as an eventfd. The calling user is reported as the owner
     /// of the program's pipes and sockets.
-    fn status_in_container(
-        &mut self,
-        call: &Call,
-        target: &Target,
-        real: &Metadata,
-        follows: bool,
-    ) -> Option<Status> {
-        if let Some(mut status) = self.generated_status(call, &target.file, follows) {
+    fn status_in_container(&mut self, target: &Target, real: &Metadata, follows: bool) -> Option<Status> {
+        if let Some(mut status) = self.generated_status(&target.file, follows) {
             let owner = self.owner_in_proc(&self.without_self(&target.file.shown), &status);
             (status.attributes.user, status.attributes.group) = owner.unwrap_or_default();
             if setup::is_generated(&target.file.real) {

@@ -52,12 +52,12 @@ struct End {
 
 impl Syscall<'_> {
     /// A `sendfile` that has waited for its socket has already sent `done` bytes.
-    pub(super) fn copy(&mut self, call: &Call, done: usize) -> Result<Action, Errno> {
+    pub(super) fn copy(&mut self, done: usize) -> Result<Action, Errno> {
         self.kernel.shared.charge_poll();
-        let Copying { method, source, sink, count, flags } = Copying::of(call);
+        let Copying { method, source, sink, count, flags } = Copying::of(self.call);
         assert!(done == 0 || method == Method::Sendfile && done < count, "only sendfile waits halfway");
-        let source = self.end_of_copy(call, source)?;
-        let sink = self.end_of_copy(call, sink)?;
+        let source = self.end_of_copy(source)?;
+        let sink = self.end_of_copy(sink)?;
         let is_valid = match method {
             Method::Sendfile => source.offset.is_some(),
             Method::Splice => source.is_pipe() || sink.is_pipe(),
@@ -71,8 +71,8 @@ impl Syscall<'_> {
         for (end, events) in [(&source, POLLIN), (&sink, POLLOUT)] {
             end.check_direction(events)?;
             if !end.is_ready(events) {
-                let file = self.file(call, end.number)?;
-                return self.retry_when(call, file, events, may_wait(end));
+                let file = self.file(end.number)?;
+                return self.retry_when(file, events, may_wait(end));
             }
         }
         if source.offset.is_some() && source.available().min(count) > 0 {
@@ -80,13 +80,13 @@ impl Syscall<'_> {
         }
         if let Some(socket) = &sink.socket {
             let waits = method == Method::Sendfile && may_wait(&sink);
-            return self.copy_to_socket(call, &source, socket, (done, count), waits);
+            return self.copy_to_socket(&source, socket, (done, count), waits);
         }
         let take = |room: usize| source.peek(room.min(count));
         let action = if let Some(stream) = self.kernel.streams.output_stream(&sink.metadata) {
             self.print(stream, take(usize::MAX)?)
         } else if self.kernel.streams.is_report_file(&sink.metadata) {
-            self.report(call, take(usize::MAX)?)
+            self.report(take(usize::MAX)?)
         } else if let Some(channel) = &sink.channel {
             let room = channel.table().room_bytes(channel.id).max(1);
             match &take(room)?[..] {
@@ -103,13 +103,16 @@ impl Syscall<'_> {
             let change = Change::Write(offset..offset.saturating_add(length as u64));
             let copy = || {
                 let count = sink.file.file.write_at(&take(length)?, offset)? as u64;
-                source.consume(call, count).and(sink.advance(call, count)).map(|()| Some(count as i64))
+                source
+                    .consume(self.call, count)
+                    .and(sink.advance(self.call, count))
+                    .map(|()| Some(count as i64))
             };
             if length > 0 {
                 self.kernel.shared.note_progress();
             }
             let target = Regular { number: sink.number, file: &sink.file, metadata: &sink.metadata };
-            return self.change_file(call, target, &change, 0, copy);
+            return self.change_file(target, &change, 0, copy);
         } else {
             // A writable pipe takes this much without blocking.
             let room = if sink.metadata.file_type().is_char_device() { usize::MAX } else { libc::PIPE_BUF };
@@ -117,43 +120,41 @@ impl Syscall<'_> {
         };
         if let Action::Return(count @ 1..) = action {
             self.kernel.shared.note_progress();
-            source.consume(call, count as u64)?;
-            sink.advance(call, count as u64)?;
+            source.consume(self.call, count as u64)?;
+            sink.advance(self.call, count as u64)?;
         }
         Ok(action)
     }
 
     fn copy_to_socket(
         &mut self,
-        call: &Call,
         source: &End,
         socket: &Rc<Socket>,
         (done, count): (usize, usize),
         waits: bool,
     ) -> Result<Action, Errno> {
         let bytes = source.peek(socket.status().room_bytes.max(1).min(count - done))?;
-        let sent = self
-            .send_bytes(call, socket, &bytes)
-            .or_else(|errno| if done > 0 { Ok(0) } else { Err(errno) })?;
-        source.consume(call, sent as u64)?;
+        let sent =
+            self.send_bytes(socket, &bytes).or_else(|errno| if done > 0 { Ok(0) } else { Err(errno) })?;
+        source.consume(self.call, sent as u64)?;
         if waits && sent > 0 && done + sent < count && sent < source.available() {
-            return Ok(self.wait_on_socket(call, Rc::clone(socket), POLLOUT, done + sent));
+            return Ok(self.wait_on_socket(Rc::clone(socket), POLLOUT, done + sent));
         }
         Ok(Action::Return((done + sent) as i64))
     }
 
-    fn end_of_copy(&mut self, call: &Call, (number, address): (i32, u64)) -> Result<End, Errno> {
-        let channel = self.kernel.descriptors.channel(call.process, number);
+    fn end_of_copy(&mut self, (number, address): (i32, u64)) -> Result<End, Errno> {
+        let channel = self.kernel.descriptors.channel(self.call.process, number);
         let is_counter = channel.as_ref().is_some_and(|it| it.kind == Kind::Counter);
-        if is_counter || self.terminal_of(call, number).is_some() {
+        if is_counter || self.terminal_of(number).is_some() {
             // Programs then fall back to `read` and `write`.
             return Err(Errno::INVAL);
         }
-        let file = self.descriptor(call, number)?;
+        let file = self.descriptor(number)?;
         let metadata = file.file.metadata()?;
         let offset = match (metadata.is_file(), address) {
             (true, 0) => Some((&*file.file).stream_position()?),
-            (true, _) => Some(call.tracee.read_words::<1>(address)?[0]),
+            (true, _) => Some(self.call.tracee.read_words::<1>(address)?[0]),
             (false, 0) => None,
             (false, _) => return Err(Errno(libc::ESPIPE)),
         };
@@ -161,7 +162,7 @@ impl Syscall<'_> {
             number,
             file,
             metadata,
-            socket: self.kernel.descriptors.socket(call.process, number),
+            socket: self.kernel.descriptors.socket(self.call.process, number),
             channel,
             address,
             offset,

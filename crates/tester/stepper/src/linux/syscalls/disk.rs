@@ -41,7 +41,6 @@ impl Syscall<'_> {
     /// kernel makes the change.
     pub(super) fn change_file(
         &mut self,
-        call: &Call,
         target: Regular<'_>,
         change: &Change,
         write_flags: i32,
@@ -63,7 +62,7 @@ impl Syscall<'_> {
         let Some(scope) = inode.and_then(|inode| implied_sync(inode, change, flags, write_flags)) else {
             return Ok(result.map_or(Action::Pass, Action::Return));
         };
-        match result.or_else(|| self.kernel.complete(call)) {
+        match result.or_else(|| self.kernel.complete(self.call)) {
             Some(result) => self.wait_for_sync(result, &scope, Some(target.number)),
             None => Ok(Action::Yield),
         }
@@ -122,7 +121,6 @@ impl Syscall<'_> {
             };
             if room > 0 && start + room < range.end {
                 return self.change_file(
-                    transfer.call,
                     target,
                     &Change::Write(start..start + room),
                     transfer.file_flags,
@@ -130,13 +128,13 @@ impl Syscall<'_> {
                 );
             }
         }
-        self.change_file(transfer.call, target, &Change::Write(range), transfer.file_flags, || Ok(None))
+        self.change_file(target, &Change::Write(range), transfer.file_flags, || Ok(None))
     }
 
     /// Handles `ftruncate`.
-    pub(super) fn truncate(&mut self, call: &Call, fd: RawFd, length: u64) -> Result<Action, Errno> {
+    pub(super) fn truncate(&mut self, fd: RawFd, length: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let (file, metadata) = self.file_of(call, fd)?;
+        let (file, metadata) = self.file_of(fd)?;
         let is_writable = metadata.is_file() && file.flags() & libc::O_ACCMODE != libc::O_RDONLY;
         let Some(inode) = self.kernel.inode_of(&file).filter(|_| is_writable) else {
             return self.kernel.on_descriptor_use(fd, FileUse::Change).map(|()| Action::Pass);
@@ -144,7 +142,7 @@ impl Syscall<'_> {
         if let Some(stall) = self.stall_before_change(|it| it.disk_use("truncate", Some(inode), 0)) {
             return Ok(stall);
         }
-        let length = allowed_length(call, length)?;
+        let length = allowed_length(self.call, length)?;
         self.kernel
             .storage
             .files
@@ -156,14 +154,13 @@ impl Syscall<'_> {
     /// Handles `fallocate`.
     pub(super) fn allocate(
         &mut self,
-        call: &Call,
         fd: RawFd,
         mode: i32,
         start: u64,
         length: u64,
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let (file, metadata) = self.file_of(call, fd)?;
+        let (file, metadata) = self.file_of(fd)?;
         let (range, lengthens) = (start..start.saturating_add(length), mode & FALLOC_FL_KEEP_SIZE == 0);
         let change = match mode & !FALLOC_FL_KEEP_SIZE {
             _ if !metadata.is_file() => return Ok(Action::Pass),
@@ -175,25 +172,19 @@ impl Syscall<'_> {
             _ => return Err(Errno::OPNOTSUPP),
         };
         let target = Regular { number: fd, file: &file, metadata: &metadata };
-        self.change_file(call, target, &change, 0, || Ok(None))
+        self.change_file(target, &change, 0, || Ok(None))
     }
 
     /// Call this before an `mmap`. A shared mapping sees later writes, and can change the file without a
     /// call.
-    pub(super) fn note_mapping(
-        &mut self,
-        call: &Call,
-        access: i32,
-        flags: i32,
-        number: RawFd,
-    ) -> Result<(), Errno> {
-        self.kernel.shared_words.forget(call.process);
+    pub(super) fn note_mapping(&mut self, access: i32, flags: i32, number: RawFd) -> Result<(), Errno> {
+        self.kernel.shared_words.forget(self.call.process);
         if flags & (libc::MAP_SHARED | libc::MAP_ANONYMOUS) != libc::MAP_SHARED {
             return Ok(());
         }
         self.kernel.on_descriptor_use(number, FileUse::SharedMapping)?;
-        if !self.is_in_image(call, number)
-            && let Some(inode) = self.kernel.unshare(call, number)?
+        if !self.is_in_image(number)
+            && let Some(inode) = self.kernel.unshare(self.call, number)?
             && access & libc::PROT_WRITE != 0
         {
             self.kernel.storage.files.table().note_mapping(&self.kernel.interceptor.caller, inode)?;
@@ -202,36 +193,36 @@ impl Syscall<'_> {
     }
 
     /// Such a file is open only for reading, and not worth a copy. It can be huge, as Java's modules are.
-    fn is_in_image(&self, call: &Call, number: i32) -> bool {
+    fn is_in_image(&self, number: i32) -> bool {
         self.kernel.has_root()
             && self
                 .kernel
-                .inode_at(call.tracee, number)
+                .inode_at(self.call.tracee, number)
                 .is_some_and(|it| self.kernel.storage.files.table().is_in_image(it))
     }
 
-    pub(super) fn sync_everything(&mut self, _: &Call) -> Result<Action, Errno> {
+    pub(super) fn sync_everything(&mut self) -> Result<Action, Errno> {
         self.kernel.shared.charge_work();
         self.wait_for_sync(0, &Scope::Everything, None)
     }
 
-    pub(super) fn sync_file(&mut self, call: &Call, fd: RawFd) -> Result<Action, Errno> {
-        self.sync_descriptor(call, fd, false)
+    pub(super) fn sync_file(&mut self, fd: RawFd) -> Result<Action, Errno> {
+        self.sync_descriptor(fd, false)
     }
 
-    pub(super) fn sync_data(&mut self, call: &Call, fd: RawFd) -> Result<Action, Errno> {
-        self.sync_descriptor(call, fd, true)
+    pub(super) fn sync_data(&mut self, fd: RawFd) -> Result<Action, Errno> {
+        self.sync_descriptor(fd, true)
     }
 
     /// `sync_file_range` promises no durability.
-    pub(super) fn sync_range(&self, _: &Call) -> Action {
+    pub(super) fn sync_range(&self) -> Action {
         self.kernel.shared.charge_work();
         Action::Return(0)
     }
 
-    fn sync_descriptor(&mut self, call: &Call, fd: RawFd, is_data_only: bool) -> Result<Action, Errno> {
+    fn sync_descriptor(&mut self, fd: RawFd, is_data_only: bool) -> Result<Action, Errno> {
         self.kernel.shared.charge_work();
-        let (file, metadata) = self.file_of(call, fd)?;
+        let (file, metadata) = self.file_of(fd)?;
         if !metadata.is_file() && !metadata.is_dir() || file.flags() & libc::O_PATH != 0 {
             return Ok(Action::Pass);
         }
@@ -278,19 +269,13 @@ impl Syscall<'_> {
     }
 
     /// `msync` makes a range durable if it has the flag `MS_SYNC`.
-    pub(super) fn sync_mapping(
-        &mut self,
-        call: &Call,
-        start: u64,
-        length: u64,
-        flags: i32,
-    ) -> Result<Action, Errno> {
+    pub(super) fn sync_mapping(&mut self, start: u64, length: u64, flags: i32) -> Result<Action, Errno> {
         self.kernel.shared.charge_work();
         if flags & !libc::MS_INVALIDATE != libc::MS_SYNC || !start.is_multiple_of(PAGE) || length == 0 {
             return Ok(Action::Pass);
         }
         let (end, mut scopes) = (start.saturating_add(length), Vec::new());
-        for mapping in call.tracee.mappings().into_iter().filter(|it| it.is_shared) {
+        for mapping in self.call.tracee.mappings().into_iter().filter(|it| it.is_shared) {
             let part = start.max(mapping.range.start)..end.min(mapping.range.end);
             let in_file = |address: u64| address - mapping.range.start + mapping.offset;
             if !part.is_empty()

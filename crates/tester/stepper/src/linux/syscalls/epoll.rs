@@ -4,14 +4,14 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::host::tracee::Errno;
 use crate::linux::kernel::open_files::{Epoll, File, Other};
 use crate::shared::epolls::{Control, Member};
 use crate::sys::EpollEvent;
 
 impl Syscall<'_> {
-    pub(super) fn create_epoll(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn create_epoll(&mut self) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         self.kernel.process_mut().needs_io_uring = false;
         let Some(set) = self.kernel.shared.epolls.create_set() else {
@@ -26,33 +26,40 @@ impl Syscall<'_> {
             others: RefCell::default(),
             starts_with_kernel: Cell::new(false),
         };
-        if let Some(number @ 0..) = self.kernel.complete(call) {
-            self.kernel.descriptors.set(call.process, number as RawFd, Some(File::Epoll(Rc::new(epoll))));
+        if let Some(number @ 0..) = self.kernel.complete(self.call) {
+            self.kernel.descriptors.set(
+                self.call.process,
+                number as RawFd,
+                Some(File::Epoll(Rc::new(epoll))),
+            );
         }
         Ok(Action::Resume)
     }
 
     pub(super) fn control_epoll(
         &mut self,
-        call: &Call,
         set: RawFd,
         operation: i32,
         number: RawFd,
         event: u64,
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let Some(File::Epoll(epoll)) = self.kernel.descriptors.emulated(call.process, set).cloned() else {
+        let Some(File::Epoll(epoll)) = self.kernel.descriptors.emulated(self.call.process, set).cloned()
+        else {
             return Ok(Action::Pass);
         };
-        let member =
-            self.kernel.descriptors.emulated(call.process, number).filter(|it| !matches!(it, File::Timer(_)));
+        let member = self
+            .kernel
+            .descriptors
+            .emulated(self.call.process, number)
+            .filter(|it| !matches!(it, File::Timer(_)));
         let Some(member) = member.cloned() else {
             if epoll.kernel.get().is_none() {
-                let _ = epoll.kernel.set(self.descriptor(call, set)?);
+                let _ = epoll.kernel.set(self.descriptor(set)?);
             }
             return Ok(Action::Pass);
         };
-        let read = || call.tracee.read(event, EpollEvent::BYTES).map(|it| EpollEvent::decode(&it));
+        let read = || self.call.tracee.read(event, EpollEvent::BYTES).map(|it| EpollEvent::decode(&it));
         let control = Control::decode(operation, read)?;
         self.kernel.net.deliver_wakes();
         self.kernel.net.note_news();

@@ -7,12 +7,12 @@ use super::signals::Receiver;
 use super::sockets::SocketOperation;
 use super::timers::TimerName;
 use super::users::IdKind;
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::errno::Errno;
 use crate::linux::kernel::credentials::IdChange;
 use crate::linux::kernel::table::{NUMBERS, number, with_rows};
 
-pub(super) type Handler = fn(&mut Syscall<'_>, &Call) -> Result<Action, Errno>;
+pub(super) type Handler = fn(&mut Syscall<'_>) -> Result<Action, Errno>;
 
 /// `None` unless the call's policy is `Handled`.
 pub(super) fn of(number: i64) -> Option<Handler> {
@@ -74,10 +74,10 @@ macro_rules! handler {
         handler!(Handled(($($name),*) => $method($($name),*)))
     };
     (Handled(($($name:tt),*) => $method:ident($($value:expr),*))) => {
-        Some(|syscall, call| {
-            let [$($name,)* ..] = call.arguments();
+        Some(|syscall| {
+            let [$($name,)* ..] = syscall.call.arguments();
             $(decode!($name);)*
-            syscall.$method(call, $($value),*).into()
+            syscall.$method($($value),*).into()
         })
     };
     (Handled) => {

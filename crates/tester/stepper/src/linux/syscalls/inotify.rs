@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use super::transfers::{Data, Transfer};
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::Notice;
 use crate::files::Ino;
 use crate::files::inode::{Kind, READ};
@@ -14,23 +14,17 @@ use crate::linux::kernel::open_files::File;
 use crate::sys::Descriptor;
 
 impl Syscall<'_> {
-    pub(super) fn create_watcher(&mut self, call: &Call, flags: i32) -> Result<Action, Errno> {
+    pub(super) fn create_watcher(&mut self, flags: i32) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         if flags & !(libc::IN_CLOEXEC | libc::IN_NONBLOCK) != 0 {
             return Err(Errno::INVAL);
         }
         let pipe = self.kernel.storage.files.table().create_watcher(&self.kernel.interceptor.caller)?;
-        self.open_instead(call, &pipe, flags).map(Action::Return)
+        self.open_instead(&pipe, flags).map(Action::Return)
     }
 
-    pub(super) fn watch_in_table(
-        &self,
-        call: &Call,
-        number: i32,
-        entry: &Entry,
-        mask: u32,
-    ) -> Result<i64, Errno> {
-        let watcher = self.watcher(call, number)?;
+    pub(super) fn watch_in_table(&self, number: i32, entry: &Entry, mask: u32) -> Result<i64, Errno> {
+        let watcher = self.watcher(number)?;
         let mut table = self.kernel.storage.files.table();
         let inode = table.existing(entry)?;
         if mask & libc::IN_ONLYDIR != 0 && table.kind(inode) != Kind::Folder {
@@ -40,14 +34,8 @@ impl Syscall<'_> {
         table.add_watch(watcher, inode, mask).map(i64::from)
     }
 
-    pub(super) fn watch_on_machine(
-        &mut self,
-        call: &Call,
-        number: i32,
-        file: &Resolved,
-        mask: u32,
-    ) -> Result<i64, Errno> {
-        let (watcher, metadata) = (self.watcher(call, number)?, file.real.symlink_metadata()?);
+    pub(super) fn watch_on_machine(&mut self, number: i32, file: &Resolved, mask: u32) -> Result<i64, Errno> {
+        let (watcher, metadata) = (self.watcher(number)?, file.real.symlink_metadata()?);
         if file.is_writable && !["/dev", "/proc"].iter().any(|folder| file.shown.starts_with(folder)) {
             self.kernel
                 .notice(Notice::Refused(format!("watches {} outside its own folders", file.shown.display())));
@@ -57,9 +45,9 @@ impl Syscall<'_> {
         self.kernel.storage.files.table().add_watch(watcher, target, mask).map(i64::from)
     }
 
-    pub(super) fn remove_watch(&mut self, call: &Call, number: i32, watch: i32) -> Result<Action, Errno> {
+    pub(super) fn remove_watch(&mut self, number: i32, watch: i32) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let watcher = self.watcher(call, number)?;
+        let watcher = self.watcher(number)?;
         self.kernel.storage.files.table().remove_watch(watcher, watch).map(|()| Action::Return(0))
     }
 
@@ -74,7 +62,7 @@ impl Syscall<'_> {
         let events = self.kernel.storage.files.table().read_events(watcher, capacity as usize);
         if events == Err(Errno::AGAIN) {
             let may_wait = file.is_blocking();
-            return self.retry_when(transfer.call, File::Kernel(file), libc::POLLIN, may_wait);
+            return self.retry_when(File::Kernel(file), libc::POLLIN, may_wait);
         }
         let events = events?;
         transfer.call.tracee.write(buffer, &events).map(|()| Action::Return(events.len() as i64))
@@ -115,17 +103,17 @@ impl Syscall<'_> {
     }
 
     /// Handles `FIONREAD`, which the kernel answers for all its own files.
-    pub(super) fn count_event_bytes(&self, call: &Call, fd: i32, address: u64) -> Result<Action, Errno> {
-        let watcher = self.kernel.inode_at(call.tracee, fd);
+    pub(super) fn count_event_bytes(&self, fd: i32, address: u64) -> Result<Action, Errno> {
+        let watcher = self.kernel.inode_at(self.call.tracee, fd);
         let Some(count) = watcher.and_then(|it| self.kernel.storage.files.table().unread_event_bytes(it))
         else {
             return Ok(Action::Pass);
         };
-        call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
+        self.call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
     }
 
-    fn watcher(&self, call: &Call, number: i32) -> Result<Ino, Errno> {
-        call.tracee.inode(number).ok_or(Errno(libc::EBADF))?;
-        self.kernel.inode_at(call.tracee, number).ok_or(Errno::INVAL)
+    fn watcher(&self, number: i32) -> Result<Ino, Errno> {
+        self.call.tracee.inode(number).ok_or(Errno(libc::EBADF))?;
+        self.kernel.inode_at(self.call.tracee, number).ok_or(Errno::INVAL)
     }
 }

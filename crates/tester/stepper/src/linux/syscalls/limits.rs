@@ -1,6 +1,6 @@
 //! The calls that read and change the [`limits`] on resources.
 
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::capabilities::SYS_RESOURCE;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
@@ -10,7 +10,6 @@ impl Syscall<'_> {
     /// Handles `prlimit64`, `getrlimit` and `setrlimit`.
     pub(super) fn access_limit(
         &mut self,
-        call: &Call,
         id: i32,
         resource: u32,
         new: u64,
@@ -18,14 +17,14 @@ impl Syscall<'_> {
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let target =
-            if id == 0 { call.process } else { self.kernel.ids.real(id).ok_or(Errno(libc::ESRCH))? };
-        let own = if new != 0 || target != call.process {
+            if id == 0 { self.call.process } else { self.kernel.ids.real(id).ok_or(Errno(libc::ESRCH))? };
+        let own = if new != 0 || target != self.call.process {
             self.kernel.task().credentials()
         } else {
             std::rc::Rc::default()
         };
         let is_privileged = || own.may(SYS_RESOURCE);
-        if target != call.process
+        if target != self.call.process
             && self.kernel.credentials_of(target).user.real != own.user.real
             && !is_privileged()
         {
@@ -34,7 +33,7 @@ impl Syscall<'_> {
         let limits = &mut self.kernel.process_of(target).map_err(|_| Errno(libc::ESRCH))?.limits;
         let before = limits.get(resource)?;
         if new != 0 {
-            let new = call.tracee.read_words(new)?;
+            let new = self.call.tracee.read_words(new)?;
             limits.set(resource, new, is_privileged)?;
             if limits::enforced_by_kernel().any(|it| it == resource)
                 && let Err(error) = self.kernel.set_real_limit(target, resource, new)
@@ -42,7 +41,7 @@ impl Syscall<'_> {
                 self.kernel.fail(format!("cannot set its limits: {error}"));
             }
         }
-        call.tracee.write_words(old, &before)?;
+        self.call.tracee.write_words(old, &before)?;
         Ok(Action::Return(0))
     }
 

@@ -5,7 +5,7 @@ use std::io::{Seek as _, SeekFrom};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
-use super::{Action, Call, Syscall, proc};
+use super::{Action, Syscall, proc};
 use crate::files::names::Listed;
 use crate::host::procfs;
 use crate::host::tracee::{Errno, Tracee};
@@ -23,20 +23,19 @@ impl Syscall<'_> {
     /// The position is that of the kernel's descriptor, so `lseek`, `dup` and snapshots need no help.
     pub(super) fn list_folder(
         &mut self,
-        call: &Call,
         fd: i32,
         buffer: u64,
         capacity: u32,
         format: Dirent,
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let folder = self.kernel.interceptor.target_of(call, fd, &self.kernel.ids)?.file;
+        let folder = self.kernel.interceptor.target_of(self.call, fd, &self.kernel.ids)?.file;
         let inode = folder.entry.and_then(|entry| entry.inode);
         let generated = self.proc_entries(&folder.real).or_else(|| self.terminal_entries(&folder.shown));
         if inode.is_none() && generated.is_none() {
             return Ok(Action::Pass);
         }
-        let file = self.descriptor(call, fd)?;
+        let file = self.descriptor(fd)?;
         let position = (&*file.file).stream_position()?;
         let (bytes, next) = if let Some(inode) = inode {
             let mut table = self.kernel.storage.files.table();
@@ -51,7 +50,7 @@ impl Syscall<'_> {
             )?
         };
         assert!(bytes.len() <= capacity as usize);
-        call.tracee.write(buffer, &bytes)?;
+        self.call.tracee.write(buffer, &bytes)?;
         (&*file.file).seek(SeekFrom::Start(next.max(position)))?;
         Ok(Action::Return(bytes.len() as i64))
     }

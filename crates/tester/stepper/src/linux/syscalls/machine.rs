@@ -3,69 +3,69 @@
 //! Only one thread runs at a time all the same. But a runtime that saw one CPU would not even switch to
 //! another of its tasks during a short call, which hides races.
 
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::host::tracee::Errno;
 use crate::linux::kernel::process_view::JIFFY_NS;
 use crate::shared::clock::{BOOT_NS, Layout, SECOND_NS};
 
 impl Syscall<'_> {
-    pub(super) fn read_random(&mut self, call: &Call, buffer: u64, length: u64) -> Result<Action, Errno> {
+    pub(super) fn read_random(&mut self, buffer: u64, length: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        self.fill_randomly(call, &[(buffer, length)])
+        self.fill_randomly(&[(buffer, length)])
     }
 
     /// The kernel checks the range of `mincore`. Which pages are resident depends on the machine, so all are.
-    pub(super) fn show_residence(&mut self, call: &Call, length: u64, vector: u64) -> Action {
+    pub(super) fn show_residence(&mut self, length: u64, vector: u64) -> Action {
         self.kernel.shared.charge_file_call();
-        if self.kernel.complete(call) == Some(0) {
-            let _ = call.tracee.write(vector, &vec![1; length.div_ceil(crate::files::PAGE) as usize]);
+        if self.kernel.complete(self.call) == Some(0) {
+            let _ = self.call.tracee.write(vector, &vec![1; length.div_ceil(crate::files::PAGE) as usize]);
         }
         Action::Resume
     }
 
-    pub(super) fn show_cpu(&self, call: &Call, cpu: u64, node: u64) -> Result<Action, Errno> {
+    pub(super) fn show_cpu(&self, cpu: u64, node: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let cpu_and_node = [(cpu, self.kernel.task().priorities.cpu()), (node, 0)];
         let mut wanted = cpu_and_node.into_iter().filter(|&(address, _)| address != 0);
         wanted
-            .try_for_each(|(address, it)| call.tracee.write(address, &it.to_ne_bytes()))
+            .try_for_each(|(address, it)| self.call.tracee.write(address, &it.to_ne_bytes()))
             .map(|()| Action::Return(0))
     }
 
-    pub(super) fn show_system(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+    pub(super) fn show_system(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let uptime_ns = BOOT_NS + self.kernel.shared.clock.now();
         // The fields of `struct sysinfo`: uptime, 3 load averages, total and free memory, 4 more sizes, the
         // process count, 2 high memory sizes, and the memory unit.
         let info = [uptime_ns / SECOND_NS, 0, 0, 0, MEMORY_BYTES, MEMORY_BYTES, 0, 0, 0, 0, 1, 0, 0, 1];
-        call.tracee.write_words(address, &info).map(|()| Action::Return(0))
+        self.call.tracee.write_words(address, &info).map(|()| Action::Return(0))
     }
 
-    pub(super) fn show_usage(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+    pub(super) fn show_usage(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         self.kernel.shared.charge_poll();
         let mut usage = [0; RUSAGE_WORDS];
         usage[..2].copy_from_slice(&Layout::Timeval.encode(self.kernel.shared.clock.cpu_time()));
-        call.tracee.write_words(address, &usage).map(|()| Action::Return(0))
+        self.call.tracee.write_words(address, &usage).map(|()| Action::Return(0))
     }
 
-    pub(super) fn show_times(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+    pub(super) fn show_times(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let uptime_ns = BOOT_NS + self.kernel.shared.clock.now();
         self.kernel.shared.charge_poll();
         let times = [self.kernel.shared.clock.cpu_time() / JIFFY_NS, 0, 0, 0];
-        call.tracee.write_words(address, &times).map(|()| Action::Return((uptime_ns / JIFFY_NS) as i64))
+        self.call.tracee.write_words(address, &times).map(|()| Action::Return((uptime_ns / JIFFY_NS) as i64))
     }
 
-    pub(super) fn show_resolution(&self, call: &Call, clock: i32, address: u64) -> Result<Action, Errno> {
+    pub(super) fn show_resolution(&self, clock: i32, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         self.kernel.shared.clock.read(clock)?;
-        call.tracee.write_words(address, &Layout::Timespec.encode(1)).map(|()| Action::Return(0))
+        self.call.tracee.write_words(address, &Layout::Timespec.encode(1)).map(|()| Action::Return(0))
     }
 
-    pub(super) fn adjust_clock(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+    pub(super) fn adjust_clock(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        if call.tracee.read_u32(address)? != 0 {
+        if self.call.tracee.read_u32(address)? != 0 {
             return Err(Errno(libc::EPERM));
         }
         // A synchronised clock: `struct timex` has only the time and the length of a tick.
@@ -73,15 +73,17 @@ impl Syscall<'_> {
         state[9..11]
             .copy_from_slice(&Layout::Timeval.encode(self.kernel.shared.clock.read(libc::CLOCK_REALTIME)?));
         state[11] = 10_000;
-        call.tracee.write_words(address, &state).map(|()| Action::Return(0))
+        self.call.tracee.write_words(address, &state).map(|()| Action::Return(0))
     }
 
     /// Fills buffers, given as address and length, with bytes derived from the seed.
-    pub(super) fn fill_randomly(&mut self, call: &Call, buffers: &[(u64, u64)]) -> Result<Action, Errno> {
+    pub(super) fn fill_randomly(&mut self, buffers: &[(u64, u64)]) -> Result<Action, Errno> {
         let mut total = 0;
         for &(address, length) in buffers {
             let length = length.min(RANDOM_BYTES_MAX - total);
-            call.tracee.write(address, &self.kernel.entropy.bytes(length as usize).collect::<Vec<_>>())?;
+            self.call
+                .tracee
+                .write(address, &self.kernel.entropy.bytes(length as usize).collect::<Vec<_>>())?;
             total += length;
         }
         Ok(Action::Return(total as i64))

@@ -7,7 +7,7 @@ use libc::{MSG_DONTWAIT, MSG_ERRQUEUE, MSG_PEEK, MSG_TRUNC, MSG_WAITALL, POLLIN,
 
 use super::control::Control;
 use super::transfers::{Data, Transfer, gather_from, total, vector};
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::host::ProcessIds as _;
 use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
@@ -31,19 +31,18 @@ impl Syscall<'_> {
     /// Continues a call whose wait on a socket is over. It has transferred `done` bytes so far.
     pub(super) fn end_socket_wait(
         &mut self,
-        call: &Call,
         (socket, done): (Rc<Socket>, usize),
         wake: Wake,
         has_timeout: bool,
     ) -> Result<Action, Errno> {
-        match (call.number(), wake) {
-            (libc::SYS_close, _) => Ok(self.close_now(call, call.fd())),
-            (libc::SYS_connect, Wake::Ready) => self.connect(call, socket),
-            (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_connection(call, socket),
+        match (self.call.number(), wake) {
+            (libc::SYS_close, _) => Ok(self.close_now(self.call.fd())),
+            (libc::SYS_connect, Wake::Ready) => self.connect(socket),
+            (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_connection(socket),
             (libc::SYS_sendfile | libc::SYS_splice | libc::SYS_copy_file_range, Wake::Ready) => {
-                self.copy(call, done)
+                self.copy(done)
             }
-            (_, Wake::Ready) => match Transfer::of(call) {
+            (_, Wake::Ready) => match Transfer::of(self.call) {
                 transfer if transfer.writes => self.send(&transfer, socket, done),
                 transfer => self.receive(&transfer, socket, done),
             },
@@ -68,9 +67,9 @@ impl Syscall<'_> {
         if transfer.is_batch() {
             return match self.for_each_message(transfer, |this, it| this.send_part(transfer, &socket, it, 0))
             {
-                Err(Errno::AGAIN) if may_wait => Ok(self.wait_on_socket(transfer.call, socket, POLLOUT, 0)),
+                Err(Errno::AGAIN) if may_wait => Ok(self.wait_on_socket(socket, POLLOUT, 0)),
                 result => result.inspect_err(|&errno| {
-                    self.note_send_error(transfer.call, transfer.fd, transfer.flags, errno);
+                    self.note_send_error(transfer.fd, transfer.flags, errno);
                 }),
             };
         }
@@ -80,7 +79,7 @@ impl Syscall<'_> {
             Err(Errno::AGAIN) if may_wait => {}
             Err(_) if done > 0 => return Ok(Action::Return(done as i64)),
             Err(errno) => {
-                self.note_send_error(transfer.call, transfer.fd, transfer.flags, errno);
+                self.note_send_error(transfer.fd, transfer.flags, errno);
                 return Err(errno);
             }
         }
@@ -88,7 +87,7 @@ impl Syscall<'_> {
             socket.protocol == Protocol::Tcp && done < total(&message.buffers).min(TRANSFER_BYTES_MAX);
         let is_connecting = done == 0 && socket.events() & POLLOUT == 0;
         if may_wait && (is_partial || is_connecting) {
-            return Ok(self.wait_on_socket(transfer.call, socket, POLLOUT, done));
+            return Ok(self.wait_on_socket(socket, POLLOUT, done));
         }
         Ok(Action::Return(done as i64))
     }
@@ -114,7 +113,7 @@ impl Syscall<'_> {
             && is_open
             && (1..capacity).contains(&socket.status().unread_bytes)
         {
-            let mut action = self.wait_on_socket(transfer.call, socket, READ_HANGUP, 0);
+            let mut action = self.wait_on_socket(socket, READ_HANGUP, 0);
             if let Action::Wait(wait) = &mut action
                 && let Until::Socket { unread_min, .. } = &mut wait.until
             {
@@ -151,18 +150,18 @@ impl Syscall<'_> {
                 return result;
             }
         }
-        Ok(self.wait_on_socket(transfer.call, socket, POLLIN, done))
+        Ok(self.wait_on_socket(socket, POLLIN, done))
     }
 
     /// Sends bytes that have no buffer in the program, for `sendfile` or `splice`.
-    pub(super) fn send_bytes(&mut self, call: &Call, socket: &Socket, bytes: &[u8]) -> Result<usize, Errno> {
+    pub(super) fn send_bytes(&mut self, socket: &Socket, bytes: &[u8]) -> Result<usize, Errno> {
         let result = match socket.protocol {
             Protocol::Tcp => socket.network().send(socket.id, bytes, None),
             Protocol::Udp => {
                 socket.network().send_datagram(socket.id, bytes, self.dispatch_of(socket, None, &[])?)
             }
         };
-        let count = result.inspect_err(|&errno| self.note_send_error(call, call.fd(), 0, errno))?;
+        let count = result.inspect_err(|&errno| self.note_send_error(self.call.fd(), 0, errno))?;
         self.record_output(&bytes[..count]);
         Ok(count)
     }
@@ -281,9 +280,9 @@ impl Syscall<'_> {
         }
     }
 
-    fn note_send_error(&mut self, call: &Call, fd: i32, flags: i32, errno: Errno) {
+    fn note_send_error(&mut self, fd: i32, flags: i32, errno: Errno) {
         self.kernel.shared.charge_poll();
-        let is_stream = self.socket_of(call, fd).is_none_or(|socket| socket.protocol == Protocol::Tcp);
+        let is_stream = self.socket_of(fd).is_none_or(|socket| socket.protocol == Protocol::Tcp);
         if errno == Errno::PIPE && is_stream && flags & libc::MSG_NOSIGNAL == 0 {
             self.raise_sigpipe();
         }

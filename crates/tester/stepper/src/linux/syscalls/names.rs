@@ -15,11 +15,11 @@ use crate::linux::kernel::table::{self, Flag};
 use crate::{DiskUse, sys};
 
 impl Syscall<'_> {
-    pub(super) fn name_call(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn name_call(&mut self) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let (request, flags) = requests::decode(call)?;
-        if paths::changes_files(call.number())
-            && let Some(stall) = self.stall_before_change(|_| describe_change(call, &request))
+        let (request, flags) = requests::decode(self.call)?;
+        if paths::changes_files(self.call.number())
+            && let Some(stall) = self.stall_before_change(|_| describe_change(self.call, &request))
         {
             self.kernel.storage.activity.is_replacing_file |=
                 matches!(request, Request::Rename(_) | Request::Unlink);
@@ -31,33 +31,37 @@ impl Syscall<'_> {
         {
             own.apply_real_ids_to(&mut self.kernel.interceptor.caller);
         }
-        let targets = self.targets(call)?;
+        let targets = self.targets()?;
         if targets.iter().all(|target| target.file.entry.is_none()) || matches!(request, Request::Use) {
-            return self.on_machine(call, &request, flags, targets);
+            return self.on_machine(&request, flags, targets);
         } else if targets
             .iter()
             .skip(usize::from(flags & libc::AT_EMPTY_PATH != 0))
             .any(|it| it.name.is_empty())
         {
             return Err(Errno::NOENT);
-        } else if requests::needs_open_file(call) && is_only_path(call) {
+        } else if requests::needs_open_file(self.call) && is_only_path(self.call) {
             return Err(Errno(libc::EBADF));
         }
         let (first, last) = (&targets[0].file, &targets[targets.len() - 1].file);
         let (Some(entry), Some(other), true) = (&first.entry, &last.entry, first.mount == last.mount) else {
             return Err(Errno(libc::EXDEV));
         };
-        let result = self.in_table(call, request, entry, other)?;
-        self.kernel.replace_superseded(Some(call));
+        let result = self.in_table(request, entry, other)?;
+        self.kernel.replace_superseded(Some(self.call));
         Ok(Action::Return(result))
     }
 
     /// The files that a call names.
-    pub(super) fn targets(&self, call: &Call) -> Result<Vec<Target>, Errno> {
-        if table::row(call.number()).has(Flag::OnDescriptor) {
-            return Ok(vec![self.kernel.interceptor.target_of(call, call.fd(), &self.kernel.ids)?]);
+    pub(super) fn targets(&self) -> Result<Vec<Target>, Errno> {
+        if table::row(self.call.number()).has(Flag::OnDescriptor) {
+            return Ok(vec![self.kernel.interceptor.target_of(
+                self.call,
+                self.call.fd(),
+                &self.kernel.ids,
+            )?]);
         }
-        let targets = self.kernel.interceptor.targets(call, &self.kernel.process_view())?;
+        let targets = self.kernel.interceptor.targets(self.call, &self.kernel.process_view())?;
         if targets.iter().any(|target| proc::is_hidden(&target.file.shown)) {
             Err(Errno::NOENT)
         } else {
@@ -66,40 +70,39 @@ impl Syscall<'_> {
     }
 
     /// Lets the kernel run a call with its real paths.
-    pub(super) fn pass_with(&mut self, call: &Call, targets: Vec<Target>) -> Result<Action, Errno> {
-        self.kernel.on_path_use(call, &targets)?;
+    pub(super) fn pass_with(&mut self, targets: Vec<Target>) -> Result<Action, Errno> {
+        self.kernel.on_path_use(self.call, &targets)?;
         Ok(self
             .kernel
             .interceptor
-            .enter_with(call, targets, &self.kernel.ids)?
+            .enter_with(self.call, targets, &self.kernel.ids)?
             .map_or(Action::Resume, Action::Return))
     }
 
     /// `other` is the second file of a link or a rename.
-    fn in_table(
-        &mut self,
-        call: &Call,
-        request: Request,
-        entry: &Entry,
-        other: &Entry,
-    ) -> Result<i64, Errno> {
+    fn in_table(&mut self, request: Request, entry: &Entry, other: &Entry) -> Result<i64, Errno> {
         if let Request::Watch(number, mask) = request {
-            return self.watch_in_table(call, number, entry, mask);
+            return self.watch_in_table(number, entry, mask);
         }
         let (mut table, caller) = (self.kernel.storage.files.table(), &self.kernel.interceptor.caller);
         let inode = table.existing(entry);
         match request {
             Request::Status { buffer, is_extended } => {
-                status::write(call.tracee, buffer, &table.status(inode?)?, is_extended)?;
+                status::write(self.call.tracee, buffer, &table.status(inode?)?, is_extended)?;
             }
             Request::DiskStatus(buffer) => {
                 let is_disk = table.device(inode?) == DISK_DEVICE;
                 let kind = if is_disk { libc::EXT4_SUPER_MAGIC } else { libc::TMPFS_MAGIC };
-                status::write_disk(call.tracee, buffer, kind as u64, is_disk && self.kernel.storage.is_full)?;
+                status::write_disk(
+                    self.call.tracee,
+                    buffer,
+                    kind as u64,
+                    is_disk && self.kernel.storage.is_full,
+                )?;
             }
             Request::Access(wanted) => table.check_access(caller, inode?, wanted)?,
             Request::ReadLink(buffer, capacity) => {
-                return write_link(call, table.target(inode?).ok_or(Errno::INVAL)?, buffer, capacity);
+                return write_link(self.call, table.target(inode?).ok_or(Errno::INVAL)?, buffer, capacity);
             }
             Request::Create(kind, mode) => drop(table.create(caller, entry, kind, mode)?),
             Request::CreateLink(target) => table.create_link(caller, entry, target)?,
@@ -113,21 +116,21 @@ impl Syscall<'_> {
                     Kind::Folder => return Err(Errno::ISDIR),
                     _ => return Err(Errno::INVAL),
                 }
-                table.set_length(caller, inode?, super::disk::allowed_length(call, length)?)?;
+                table.set_length(caller, inode?, super::disk::allowed_length(self.call, length)?)?;
             }
             Request::SetMode(mode) => table.set_mode(caller, inode?, mode)?,
             Request::SetOwner(user, group) => table.set_owner(caller, inode?, user, group)?,
             Request::SetTimes(times) => table.set_times(caller, inode?, times)?,
             Request::Attribute(name, buffer, capacity) => {
                 return write_value(
-                    call,
+                    self.call,
                     &table.extended_attribute(caller, inode?, &name)?,
                     buffer,
                     capacity,
                 );
             }
             Request::ListAttributes(buffer, capacity) => {
-                return write_value(call, &table.extended_names(inode?), buffer, capacity);
+                return write_value(self.call, &table.extended_names(inode?), buffer, capacity);
             }
             Request::SetAttribute(name, value, how) => {
                 table.set_extended_attribute(caller, inode?, &name, value, how)?;
@@ -137,37 +140,29 @@ impl Syscall<'_> {
         Ok(0)
     }
 
-    fn on_machine(
-        &mut self,
-        call: &Call,
-        request: &Request,
-        flags: i32,
-        targets: Vec<Target>,
-    ) -> Result<Action, Errno> {
-        if let Some(result) = self.describe_terminal(call, request, flags, &targets[0]) {
+    fn on_machine(&mut self, request: &Request, flags: i32, targets: Vec<Target>) -> Result<Action, Errno> {
+        if let Some(result) = self.describe_terminal(request, flags, &targets[0]) {
             return result.map(Action::Return);
         } else if self.kernel.has_root()
-            && let Some(result) = self.answer_in_container(call, request, flags, &targets[0])?
+            && let Some(result) = self.answer_in_container(request, flags, &targets[0])?
         {
             return Ok(Action::Return(result));
         }
         let file = &targets[0].file;
         match *request {
             Request::Status { buffer, is_extended } => {
-                if let Some(status) =
-                    self.generated_status(call, file, flags & libc::AT_SYMLINK_NOFOLLOW == 0)
-                {
-                    return status::write(call.tracee, buffer, &status, is_extended)
+                if let Some(status) = self.generated_status(file, flags & libc::AT_SYMLINK_NOFOLLOW == 0) {
+                    return status::write(self.call.tracee, buffer, &status, is_extended)
                         .map(|()| Action::Return(0));
                 }
             }
             Request::ReadLink(buffer, capacity) => {
-                if let Some(text) = self.socket_link(call, &file.real) {
-                    return write_link(call, text.as_bytes(), buffer, capacity).map(Action::Return);
+                if let Some(text) = self.socket_link(&file.real) {
+                    return write_link(self.call, text.as_bytes(), buffer, capacity).map(Action::Return);
                 }
             }
             Request::Watch(number, mask) => {
-                return self.watch_on_machine(call, number, file, mask).map(Action::Return);
+                return self.watch_on_machine(number, file, mask).map(Action::Return);
             }
             Request::SetMode(_)
             | Request::SetOwner(..)
@@ -180,17 +175,17 @@ impl Syscall<'_> {
             _ => {}
         }
         let new_pipe = matches!(request, Request::Create(Kind::Pipe, _)).then(|| file.real.clone());
-        let action = self.pass_with(call, targets)?;
+        let action = self.pass_with(targets)?;
         if let Request::DiskStatus(buffer) = *request {
-            let result = self.kernel.complete(call);
-            self.kernel.interceptor.finish(call.tracee);
+            let result = self.kernel.complete(self.call);
+            self.kernel.interceptor.finish(self.call.tracee);
             if result == Some(0) {
-                let [kind] = call.tracee.read_words(buffer)?;
-                status::write_disk(call.tracee, buffer, kind, self.kernel.storage.is_full)?;
+                let [kind] = self.call.tracee.read_words(buffer)?;
+                status::write_disk(self.call.tracee, buffer, kind, self.kernel.storage.is_full)?;
             }
         } else if let (Some(real), Action::Resume) = (new_pipe, &action) {
-            let result = self.kernel.complete(call);
-            self.kernel.interceptor.finish(call.tracee);
+            let result = self.kernel.complete(self.call);
+            self.kernel.interceptor.finish(self.call.tracee);
             if result == Some(0)
                 && let Ok(metadata) = real.metadata()
             {

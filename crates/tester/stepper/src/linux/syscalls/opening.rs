@@ -15,34 +15,34 @@ use crate::host::tracee::Errno;
 use crate::linux::kernel::arch::libc;
 
 impl Syscall<'_> {
-    pub(super) fn open(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn open(&mut self) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let targets = self.targets(call)?;
+        let targets = self.targets()?;
         if let Some(adapter) = self.kernel.on_open(&targets[0].name)? {
-            return self.open_instead(call, &adapter, O_RDONLY | libc::O_CLOEXEC).map(Action::Return);
+            return self.open_instead(&adapter, O_RDONLY | libc::O_CLOEXEC).map(Action::Return);
         }
         match &targets[0].file.entry {
             _ if targets[0].name.is_empty() => Err(Errno::NOENT),
-            Some(entry) => self.open_in_table(call, entry),
-            None => self.open_on_machine(call, targets),
+            Some(entry) => self.open_in_table(entry),
+            None => self.open_on_machine(targets),
         }
     }
 
     /// Makes the caller open an existing real file, and returns the descriptor.
-    pub(super) fn open_instead(&mut self, call: &Call, real: &Path, flags: i32) -> Result<i64, Errno> {
-        let arguments = self.kernel.interceptor.opening(call, real, flags)?;
-        call.replace(libc::SYS_openat, arguments);
-        match self.kernel.complete(call).ok_or(Errno(libc::ESRCH))? {
+    pub(super) fn open_instead(&mut self, real: &Path, flags: i32) -> Result<i64, Errno> {
+        let arguments = self.kernel.interceptor.opening(self.call, real, flags)?;
+        self.call.replace(libc::SYS_openat, arguments);
+        match self.kernel.complete(self.call).ok_or(Errno(libc::ESRCH))? {
             number @ 0.. => Ok(number),
             error => Err(Errno(-error as i32)),
         }
     }
 
-    fn open_in_table(&mut self, call: &Call, entry: &Entry) -> Result<Action, Errno> {
-        let (flags, mode) = flags_and_mode(call);
+    fn open_in_table(&mut self, entry: &Entry) -> Result<Action, Errno> {
+        let (flags, mode) = flags_and_mode(self.call);
         let opening =
             self.kernel.storage.files.table().open(&self.kernel.interceptor.caller, entry, flags, mode)?;
-        self.kernel.replace_superseded(Some(call));
+        self.kernel.replace_superseded(Some(self.call));
         // The kernel protects only the loader of a container's program.
         if self.kernel.has_root()
             && flags & O_ACCMODE != O_RDONLY
@@ -52,28 +52,28 @@ impl Syscall<'_> {
         }
         let is_pipe = self.kernel.storage.files.table().kind(opening.inode) == Kind::Pipe;
         let action = if is_pipe && flags & O_PATH == 0 {
-            self.open_fifo(call, Name::Own(opening.inode.0), &opening.real, opening.real_flags)?
+            self.open_fifo(Name::Own(opening.inode.0), &opening.real, opening.real_flags)?
         } else {
-            Action::Return(self.open_instead(call, &opening.real, opening.real_flags)?)
+            Action::Return(self.open_instead(&opening.real, opening.real_flags)?)
         };
         self.kernel.storage.files.table().finish_opening(&self.kernel.interceptor.caller, &opening)?;
         Ok(action)
     }
 
     /// Replaces or reports the files whose contents differ between runs.
-    fn open_on_machine(&mut self, call: &Call, targets: Vec<Target>) -> Result<Action, Errno> {
-        let (file, flags) = (&targets[0].file, flags_and_mode(call).0);
+    fn open_on_machine(&mut self, targets: Vec<Target>) -> Result<Action, Errno> {
+        let (file, flags) = (&targets[0].file, flags_and_mode(self.call).0);
         let path = &file.shown;
         if path == Path::new("/dev/tty") {
-            return self.open_terminal(call, self.controlling_terminal()?, flags);
-        } else if let Some(device) = self.terminal_at(call, file) {
-            return self.open_terminal(call, device, flags);
+            return self.open_terminal(self.controlling_terminal()?, flags);
+        } else if let Some(device) = self.terminal_at(file) {
+            return self.open_terminal(device, flags);
         } else if self.kernel.has_root() {
-            self.admit_in_container(call, &targets[0], flags)?;
+            self.admit_in_container(&targets[0], flags)?;
         }
         if let Some(text) = self.generated_file(path) {
             let copy = self.kernel.private.generate(&self.without_self(path), &text)?;
-            return self.open_instead(call, &copy, flags).map(Action::Return);
+            return self.open_instead(&copy, flags).map(Action::Return);
         }
         let is_under = |folders: &[&str]| folders.iter().any(|folder| path.starts_with(folder));
         if flags & O_ACCMODE != O_RDONLY && !self.kernel.is_server && !is_under(&["/dev", "/proc"]) {
@@ -93,9 +93,9 @@ impl Syscall<'_> {
                 self.kernel
                     .notice(Notice::Refused(format!("opens the machine's named pipe {}", path.display())));
             }
-            return self.open_fifo(call, name, &file.real, flags);
+            return self.open_fifo(name, &file.real, flags);
         }
-        self.pass_opening(call, targets, flags)
+        self.pass_opening(targets, flags)
     }
 }
 

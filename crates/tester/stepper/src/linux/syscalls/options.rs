@@ -13,7 +13,7 @@ use ovid_sorted::SortedSet;
 
 use super::control::{TIMESTAMPS, UDP_CORK};
 use super::refused_options::{FILTERS, PRIVILEGED};
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::Notice;
 use crate::host::tracee::Errno;
 use crate::linux::kernel::open_files::Socket;
@@ -93,7 +93,6 @@ impl Socket {
 impl Syscall<'_> {
     pub(super) fn set_option(
         &mut self,
-        call: &Call,
         fd: c_int,
         level: c_int,
         name: c_int,
@@ -101,12 +100,12 @@ impl Syscall<'_> {
         length: u32,
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        if let Some(socket) = self.socket_of(call, fd) {
-            let value = call.tracee.read(address, length.min(OPTION_BYTES_MAX) as usize)?;
+        if let Some(socket) = self.socket_of(fd) {
+            let value = self.call.tracee.read(address, length.min(OPTION_BYTES_MAX) as usize)?;
             return self.set_network_option(&socket, (level, name), &value);
         }
-        let socket = self.unix_socket_of(call, fd)?;
-        self.set_unix_option(call, &socket, (level, name), address, length).map(|()| Action::Return(0))
+        let socket = self.unix_socket_of(fd)?;
+        self.set_unix_option(&socket, (level, name), address, length).map(|()| Action::Return(0))
     }
 
     fn set_network_option(
@@ -177,7 +176,6 @@ impl Syscall<'_> {
     /// `length` is the address of the buffer's capacity.
     pub(super) fn show_option(
         &self,
-        call: &Call,
         fd: c_int,
         level: c_int,
         name: c_int,
@@ -186,13 +184,13 @@ impl Syscall<'_> {
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let key = (level, name);
-        let Some(socket) = self.socket_of(call, fd) else {
+        let Some(socket) = self.socket_of(fd) else {
             return self
-                .unix_socket_of(call, fd)?
-                .show_option(call, key, address, length)
+                .unix_socket_of(fd)?
+                .show_option(self.call, key, address, length)
                 .map(|()| Action::Return(0));
         };
-        let capacity = call.tracee.read_u32(length)?.min(OPTION_BYTES_MAX) as usize;
+        let capacity = self.call.tracee.read_u32(length)?.min(OPTION_BYTES_MAX) as usize;
         let given = socket.option(level, name);
         let state = socket.status().state;
         let known = match (key, &given) {
@@ -228,8 +226,8 @@ impl Syscall<'_> {
             value.iter_mut().skip(TCP_INFO_TIMES.start).take(TCP_INFO_TIMES.len()).for_each(|byte| *byte = 0);
         }
         value.truncate(capacity);
-        call.tracee.write(address, &value)?;
-        call.tracee.write(length, &(value.len() as u32).to_ne_bytes()).map(|()| Action::Return(0))
+        self.call.tracee.write(address, &value)?;
+        self.call.tracee.write(length, &(value.len() as u32).to_ne_bytes()).map(|()| Action::Return(0))
     }
 
     /// The deadline for a value of `SO_RCVTIMEO` or `SO_SNDTIMEO`.

@@ -48,10 +48,10 @@ enum Mask {
 }
 
 impl Syscall<'_> {
-    pub(super) fn poll(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn poll(&mut self) -> Result<Action, Errno> {
         self.kernel.shared.charge_call();
         self.kernel.process_mut().needs_io_uring = false;
-        let poll = Poll::of(call);
+        let poll = Poll::of(self.call);
         let timeout_ns = poll.timeout_ns()?;
         let mut action = self.poll_until(&poll, None)?;
         // A deadline draws random numbers, which a call that the guest answers does not.
@@ -63,11 +63,11 @@ impl Syscall<'_> {
 
     /// Returns what is ready, or waits.
     fn poll_until(&mut self, poll: &Poll<'_>, deadline_ns: Option<u64>) -> Result<Action, Errno> {
-        let (call, watched) = (poll.call, poll.descriptors()?);
+        let watched = poll.descriptors()?;
         let mut interests = Vec::new();
         let mut closed = Vec::new();
         for (place, &(number, events)) in watched.iter().enumerate() {
-            match self.file(call, number) {
+            match self.file(number) {
                 Ok(file) => interests.push(Interest { file, events }),
                 Err(_) if matches!(poll.watched, Watched::Entries { .. }) => closed.push(place),
                 Err(errno) => {
@@ -80,9 +80,9 @@ impl Syscall<'_> {
             self.kernel.progress.latest_epoll = set;
             // Taking events changes nothing but the set, on which other threads may wait.
             self.kernel.progress.are_files_stale = true;
-            store_epoll_events(call, &interests[0].file, address, count_max)?
+            store_epoll_events(self.call, &interests[0].file, address, count_max)?
         } else {
-            let mut found = events_of(&interests, call.process);
+            let mut found = events_of(&interests, self.call.process);
             for place in closed {
                 found.insert(place, POLLNVAL);
             }
@@ -94,18 +94,13 @@ impl Syscall<'_> {
             self.store_remaining_time(poll, deadline_ns);
             return Ok(Action::Return(count as i64));
         }
-        let mask = poll.signal_mask()?.map(|address| call.tracee.read_words(address)).transpose()?;
-        let wait = Wait::new(call, Until::Files(interests), deadline_ns);
+        let mask = poll.signal_mask()?.map(|address| self.call.tracee.read_words(address)).transpose()?;
+        let wait = Wait::new(self.call, Until::Files(interests), deadline_ns);
         Ok(Action::Wait(Box::new(Wait { mask: mask.map(|[mask]| mask), ..wait })))
     }
 
-    pub(super) fn end_poll(
-        &mut self,
-        call: &Call,
-        wake: Wake,
-        deadline_ns: Option<u64>,
-    ) -> Result<Action, Errno> {
-        let poll = &Poll::of(call);
+    pub(super) fn end_poll(&mut self, wake: Wake, deadline_ns: Option<u64>) -> Result<Action, Errno> {
+        let poll = &Poll::of(self.call);
         // The descriptors are looked up again, because another thread may have closed one.
         if wake == Wake::Ready {
             self.kernel.shared.clock.spend(TICK_NS);

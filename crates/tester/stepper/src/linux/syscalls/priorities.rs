@@ -34,32 +34,25 @@ impl Syscall<'_> {
     /// These calls number the kinds of targets from 1.
     pub(super) fn access_io_priority(
         &mut self,
-        call: &Call,
         kind: u32,
         id: c_int,
         priority: Priority,
     ) -> Result<Action, Errno> {
-        self.access_priority(call, kind.wrapping_sub(1), id, priority)
+        self.access_priority(kind.wrapping_sub(1), id, priority)
     }
 
     /// These calls concern one thread, and reject a negative id.
-    pub(super) fn access_scheduling(
-        &mut self,
-        call: &Call,
-        id: c_int,
-        priority: Priority,
-    ) -> Result<Action, Errno> {
+    pub(super) fn access_scheduling(&mut self, id: c_int, priority: Priority) -> Result<Action, Errno> {
         if id < 0 {
             self.kernel.shared.charge_file_call();
             return Err(Errno::INVAL);
         }
-        self.access_priority(call, PRIO_PROCESS, id, priority)
+        self.access_priority(PRIO_PROCESS, id, priority)
     }
 
     /// `kind` says whether `id` names a thread, a process group or a user.
     pub(super) fn access_priority(
         &mut self,
-        call: &Call,
         kind: u32,
         id: c_int,
         priority: Priority,
@@ -92,7 +85,7 @@ impl Syscall<'_> {
         targets.sort_by_key(|it| it.nice);
         let results = targets
             .into_iter()
-            .map(|it| access(call, priority, it, caller.may(crate::capabilities::SYS_NICE)));
+            .map(|it| access(self.call, priority, it, caller.may(crate::capabilities::SYS_NICE)));
         results.reduce(|first, next| next.and(first)).ok_or(Errno(ESRCH))?.map(|it| Action::Return(it.into()))
     }
 }

@@ -100,8 +100,8 @@ impl Syscall<'_> {
     }
 
     /// The target of a socket's link, which has the inode that /proc/net shows.
-    pub(super) fn socket_link(&self, call: &Call, real: &Path) -> Option<String> {
-        let (owner, number) = linked_descriptor(call, real)?;
+    pub(super) fn socket_link(&self, real: &Path) -> Option<String> {
+        let (owner, number) = linked_descriptor(self.call, real)?;
         let socket = self.kernel.descriptors.socket(owner, number)?;
         Some(format!("socket:[{}]", inode(socket.id)))
     }
@@ -120,7 +120,7 @@ impl Syscall<'_> {
 
     /// The status of a file that the kernel or ovid makes anew for each run, without its real times and
     /// inode.
-    pub(super) fn generated_status(&self, call: &Call, file: &Resolved, follows: bool) -> Option<Status> {
+    pub(super) fn generated_status(&self, file: &Resolved, follows: bool) -> Option<Status> {
         let is_in_proc = file.shown.starts_with("/proc");
         let may_be_replaced = ["/sys", "/dev/pts", "/etc/hosts", "/etc/resolv.conf", "/etc/mtab"]
             .iter()
@@ -128,8 +128,10 @@ impl Syscall<'_> {
         if !(is_in_proc || may_be_replaced && file.shown != file.real) {
             return None;
         }
-        let real =
-            Procfs { call, ids: &self.kernel.ids }.for_supervisor(&file.real).symlink_metadata().ok()?;
+        let real = Procfs { call: self.call, ids: &self.kernel.ids }
+            .for_supervisor(&file.real)
+            .symlink_metadata()
+            .ok()?;
         let is_self = ["/proc/self", "/proc/thread-self"].iter().any(|it| bytes(&file.real) == it.as_bytes());
         let kind = match real.file_type() {
             // It leads to an open file, which the kernel describes.

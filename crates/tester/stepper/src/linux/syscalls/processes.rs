@@ -39,20 +39,16 @@ impl ChildWait {
 }
 
 impl Syscall<'_> {
-    pub(super) fn clone_task(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.create(call, arch::clone_arguments(call.arguments()))
+    pub(super) fn clone_task(&mut self) -> Result<Action, Errno> {
+        self.create(arch::clone_arguments(self.call.arguments()))
     }
 
     /// Handles `fork` and `vfork`, which are like a `clone` with these flags.
-    pub(super) fn fork_task(&mut self, call: &Call, flags: c_int) -> Result<Action, Errno> {
-        self.create(call, [(SIGCHLD | flags) as u64, 0, 0, 0, 0])
+    pub(super) fn fork_task(&mut self, flags: c_int) -> Result<Action, Errno> {
+        self.create([(SIGCHLD | flags) as u64, 0, 0, 0, 0])
     }
 
-    fn create(
-        &mut self,
-        call: &Call,
-        [flags, stack, in_parent, in_child, storage]: [u64; 5],
-    ) -> Result<Action, Errno> {
+    fn create(&mut self, [flags, stack, in_parent, in_child, storage]: [u64; 5]) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let has = |flag: c_int| flags as c_int & flag != 0;
         if has(NAMESPACES) {
@@ -70,13 +66,13 @@ impl Syscall<'_> {
         let name = self.kernel.task().name.clone();
         let signal_stack = self.kernel.task().stack;
         let tracee = if has(CLONE_THREAD) {
-            self.kernel.count_go_loops(call.tracee);
+            self.kernel.count_go_loops(self.call.tracee);
             // It may have died meanwhile.
-            self.kernel.process_of(call.tracee).map_err(|_| Errno(ESRCH))?;
-            call.tracee
+            self.kernel.process_of(self.call.tracee).map_err(|_| Errno(ESRCH))?;
+            self.call.tracee
         } else {
             let kept = flags & (CLONE_VM | libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_PIDFD) as u64;
-            self.kernel.fork(call, kept, in_parent)?
+            self.kernel.fork(self.call, kept, in_parent)?
         };
         let id = self.kernel.ids.add(tracee);
         let mut task = Task::new(id, parent, tracee);
@@ -88,24 +84,24 @@ impl Syscall<'_> {
         } else {
             task.process = id;
             task.stack = signal_stack;
-            self.add_child(call, tracee, flags as c_int, in_parent);
+            self.add_child(tracee, flags as c_int, in_parent);
         }
         let slot = self.kernel.add_task(task, self.kernel.shared.thread().mask.get());
         self.kernel.on_clone(slot);
         if has(CLONE_VM) {
             self.kernel.shared.slot(slot).memory.set(self.kernel.shared.thread().memory.get());
         }
-        let mut registers = call.returning(0);
+        let mut registers = self.call.returning(0);
         if stack != 0 {
             *call::sp(&mut registers) = stack;
         }
         self.kernel.save_registers(slot, &registers);
-        self.kernel.save_vectors(call.tracee, slot);
+        self.kernel.save_vectors(self.call.tracee, slot);
         if has(libc::CLONE_SETTLS) {
             arch::set_thread_storage(self.kernel.shared.context(slot), storage);
         }
         for (flag, owner, address) in [
-            (libc::CLONE_PARENT_SETTID, call.tracee, in_parent),
+            (libc::CLONE_PARENT_SETTID, self.call.tracee, in_parent),
             (libc::CLONE_CHILD_SETTID, tracee, in_child),
         ] {
             if has(flag) {
@@ -119,42 +115,42 @@ impl Syscall<'_> {
         Ok(self.suspend(Phase::RETURNING, id.into(), if has(CLONE_VFORK) { NEVER } else { 0 }))
     }
 
-    fn add_child(&mut self, call: &Call, tracee: Tracee, flags: c_int, pidfd_address: u64) {
+    fn add_child(&mut self, tracee: Tracee, flags: c_int, pidfd_address: u64) {
         let id = self.kernel.ids.shown(tracee);
         let creator = self.kernel.task().process;
         self.kernel.processes.add_child((creator, self.kernel.task().id), id, tracee, flags);
         self.kernel.signals.add_process(id, Some(creator));
         self.kernel.storage.add_process(id, Some(creator));
         self.kernel.announce_processes();
-        self.kernel.descriptors.inherit(call.tracee, tracee);
+        self.kernel.descriptors.inherit(self.call.tracee, tracee);
         if flags & libc::CLONE_PIDFD != 0
-            && let Ok(number) = call.tracee.read_u32(pidfd_address)
+            && let Ok(number) = self.call.tracee.read_u32(pidfd_address)
         {
-            self.kernel.descriptors.add_pidfd(call.tracee, number as i32, id);
+            self.kernel.descriptors.add_pidfd(self.call.tracee, number as i32, id);
         }
     }
 
-    pub(super) fn exit_thread(&mut self, call: &Call) -> Action {
+    pub(super) fn exit_thread(&mut self) -> Action {
         self.kernel.shared.clock.spend(TICK_NS);
         let Task { id, process, cleared_at_exit, robust_list, .. } = *self.kernel.task();
-        robust::release(call.tracee, robust_list, id);
+        robust::release(self.call.tracee, robust_list, id);
         if self.kernel.slots_of(process).count() == 1 {
             return Action::Pass;
         }
         // `pthread_join` waits on this word.
         if cleared_at_exit != 0 {
-            let _ = call.tracee.write(cleared_at_exit, &[0; 4]);
+            let _ = self.call.tracee.write(cleared_at_exit, &[0; 4]);
         }
         self.kernel.remove_task(self.kernel.current);
         self.kernel.wake_changed_futexes(process);
         Action::Yield
     }
 
-    pub(super) fn exit_process(&mut self, call: &Call) -> Action {
+    pub(super) fn exit_process(&mut self) -> Action {
         let is_go_test = self.kernel.process().executable.extension().is_some_and(|it| it == "test");
         if self.kernel.program.is_users_test
             && is_go_test
-            && call.arguments()[0] as c_int == 0
+            && self.call.arguments()[0] as c_int == 0
             && !std::mem::replace(&mut self.kernel.process_mut().has_announced_exit, true)
         {
             (self.kernel.progress.ending_go_test, self.kernel.progress.step_end_ns) =
@@ -167,7 +163,7 @@ impl Syscall<'_> {
         Action::Pass
     }
 
-    pub(super) fn set_robust_list(&mut self, _: &Call, head: u64, length: u64) -> Result<Action, Errno> {
+    pub(super) fn set_robust_list(&mut self, head: u64, length: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         if length != robust::HEAD_BYTES {
             return Err(Errno::INVAL);
@@ -176,27 +172,21 @@ impl Syscall<'_> {
         Ok(Action::Return(0))
     }
 
-    pub(super) fn show_robust_list(
-        &mut self,
-        call: &Call,
-        id: i32,
-        head: u64,
-        length: u64,
-    ) -> Result<Action, Errno> {
+    pub(super) fn show_robust_list(&mut self, id: i32, head: u64, length: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let task = match id {
             0 => self.kernel.task(),
             id => self.kernel.tasks.values().find(|task| task.id == id).ok_or(Errno(ESRCH))?,
         };
-        call.tracee.write(length, &robust::HEAD_BYTES.to_ne_bytes())?;
-        call.tracee.write(head, &task.robust_list.to_ne_bytes())?;
+        self.call.tracee.write(length, &robust::HEAD_BYTES.to_ne_bytes())?;
+        self.call.tracee.write(head, &task.robust_list.to_ne_bytes())?;
         Ok(Action::Return(0))
     }
 
     /// Handles `wait4` and `waitid`.
-    pub(super) fn wait_for_child(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn wait_for_child(&mut self) -> Result<Action, Errno> {
         self.kernel.shared.charge_poll();
-        let ChildWait { kind, id, options, result, usage } = ChildWait::of(call);
+        let ChildWait { kind, id, options, result, usage } = ChildWait::of(self.call);
         let is_wait4 = kind.is_none();
         let target = match kind {
             None => id,
@@ -213,46 +203,48 @@ impl Syscall<'_> {
             |id| options & libc::__WNOTHREAD != 0 && id != own && (own != process || is_sibling(id));
         let zombie = self.kernel.processes.reap(process, target, options, excluded)?;
         if zombie.is_none() && options & libc::WNOHANG == 0 {
-            return Ok(call.wait(Until::Exit(self.kernel.processes.exits()), None));
+            return Ok(self.call.wait(Until::Exit(self.kernel.processes.exits()), None));
         }
         if !is_wait4 {
-            call.tracee.write_words(result, &zombie.map_or([0; 16], |it| it.info(SIGCHLD).words())[..4])?;
+            self.call
+                .tracee
+                .write_words(result, &zombie.map_or([0; 16], |it| it.info(SIGCHLD).words())[..4])?;
         } else if let Some(zombie) = zombie.filter(|_| result != 0) {
-            call.tracee.write(result, &zombie.status.to_ne_bytes())?;
+            self.call.tracee.write(result, &zombie.status.to_ne_bytes())?;
         }
         // A child's real use of resources differs between runs.
-        call.tracee.write_words(usage, &[0; RUSAGE_WORDS])?;
+        self.call.tracee.write_words(usage, &[0; RUSAGE_WORDS])?;
         Ok(Action::Return(zombie.filter(|_| is_wait4).map_or(0, |zombie| zombie.id.into())))
     }
 
-    pub(super) fn show_parent(&self, _: &Call) -> Action {
+    pub(super) fn show_parent(&self) -> Action {
         self.kernel.shared.charge_file_call();
         Action::Return(self.kernel.process().relations().parent.into())
     }
 
-    pub(super) fn show_own_group(&self, _: &Call) -> Action {
+    pub(super) fn show_own_group(&self) -> Action {
         self.kernel.shared.charge_file_call();
         Action::Return(self.kernel.process().relations().group.into())
     }
 
-    pub(super) fn show_group(&self, _: &Call, id: i32) -> Result<Action, Errno> {
+    pub(super) fn show_group(&self, id: i32) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         Ok(Action::Return(self.kernel.processes.relations(self.named_process(id))?.group.into()))
     }
 
-    pub(super) fn set_group(&mut self, _: &Call, id: i32, group: i32) -> Result<Action, Errno> {
+    pub(super) fn set_group(&mut self, id: i32, group: i32) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let (own, id) = (self.kernel.task().process, self.named_process(id));
         self.kernel.processes.set_group(own, id, if group == 0 { id } else { group })?;
         Ok(Action::Return(0))
     }
 
-    pub(super) fn show_session(&self, _: &Call, id: i32) -> Result<Action, Errno> {
+    pub(super) fn show_session(&self, id: i32) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         Ok(Action::Return(self.kernel.processes.relations(self.named_process(id))?.session.into()))
     }
 
-    pub(super) fn start_session(&mut self, _: &Call) -> Result<Action, Errno> {
+    pub(super) fn start_session(&mut self) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let own = self.kernel.task().process;
         self.kernel.processes.start_session(own)?;
@@ -269,7 +261,7 @@ impl Syscall<'_> {
     }
 
     /// Handles `set_tid_address`.
-    pub(super) fn set_cleared_word(&mut self, _: &Call, address: u64) -> Action {
+    pub(super) fn set_cleared_word(&mut self, address: u64) -> Action {
         self.kernel.shared.charge_file_call();
         self.kernel.task_mut().cleared_at_exit = address;
         Action::Return(self.kernel.task().id.into())
@@ -278,12 +270,11 @@ impl Syscall<'_> {
     /// Handles the [`OPTIONS`](crate::linux::kernel::table::commands::OPTIONS) of `prctl`.
     pub(super) fn configure(
         &mut self,
-        call: &Call,
         option: c_int,
         arguments @ [value, ..]: [u64; 4],
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let store = |number: i32| call.tracee.write(value, &number.to_ne_bytes());
+        let store = |number: i32| self.call.tracee.write(value, &number.to_ne_bytes());
         match option {
             _ if credentials::OPTIONS.contains(&option) => {
                 return self.control_credentials(option, arguments);
@@ -293,13 +284,15 @@ impl Syscall<'_> {
                 return Ok(Action::Pass);
             }
             libc::PR_SET_NAME => {
-                let name = call.tracee.read_string(value)?;
+                let name = self.call.tracee.read_string(value)?;
                 self.kernel.task_mut().name =
                     Some(String::from_utf8_lossy(&name[..name.len().min(15)]).into_owned());
                 self.kernel.on_thread_named();
             }
             libc::PR_GET_NAME => {
-                call.tracee.write(value, &[self.kernel.task().name().as_bytes(), &[0; 16]].concat()[..16])?;
+                self.call
+                    .tracee
+                    .write(value, &[self.kernel.task().name().as_bytes(), &[0; 16]].concat()[..16])?;
             }
             libc::PR_SET_DUMPABLE if value > 1 => return Err(Errno::INVAL),
             libc::PR_SET_DUMPABLE => {
@@ -321,16 +314,16 @@ impl Syscall<'_> {
     }
 
     /// A pidfd is readable once its process has died. That of a zombie is a readable eventfd.
-    pub(super) fn open_pidfd(&mut self, call: &Call, id: i32, flags: u64) -> Result<Action, Errno> {
+    pub(super) fn open_pidfd(&mut self, id: i32, flags: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let (number, arguments) = match self.kernel.processes.get(id) {
-            Some(process) => (call.number(), [process.tracee.0 as u64, flags, 0, 0, 0, 0]),
+            Some(process) => (self.call.number(), [process.tracee.0 as u64, flags, 0, 0, 0, 0]),
             None if id <= 0 => return Err(Errno::INVAL),
             None if self.kernel.processes.relations(id).is_err() => return Err(Errno(ESRCH)),
             None => (libc::SYS_eventfd2, [1, libc::EFD_CLOEXEC as u64, 0, 0, 0, 0]),
         };
-        if let Some(number @ 0..) = self.kernel.run_instead(call, number, arguments) {
-            self.kernel.descriptors.add_pidfd(call.process, number as i32, id);
+        if let Some(number @ 0..) = self.kernel.run_instead(self.call, number, arguments) {
+            self.kernel.descriptors.add_pidfd(self.call.process, number as i32, id);
         }
         Ok(Action::Resume)
     }

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::host::tracee::Errno;
 use crate::linux::kernel::arch;
 use crate::linux::kernel::threads::{Attachment, State};
@@ -12,7 +12,6 @@ use crate::shared::{NEVER, Phase};
 impl Syscall<'_> {
     pub(super) fn trace_parent(
         &mut self,
-        call: &Call,
         request: u32,
         id: i32,
         kind: u64,
@@ -21,7 +20,7 @@ impl Syscall<'_> {
         let found = self.kernel.tasks.iter().find(|(_, task)| task.id == id);
         let (tracer, parent) = (self.kernel.task().process, self.kernel.process().relations().parent);
         if !REQUESTS.contains(&request) || found.is_some_and(|(_, task)| task.process != parent) {
-            return self.reject(call.number());
+            return self.reject(self.call.number());
         }
         self.kernel.shared.charge_file_call();
         let (&slot, task) = found.ok_or(Errno(libc::ESRCH))?;
@@ -31,34 +30,29 @@ impl Syscall<'_> {
             libc::PTRACE_ATTACH => self.attach(slot, tracer),
             _ if !is_attached => return Err(Errno(libc::ESRCH)),
             libc::PTRACE_DETACH => self.kernel.detach(slot),
-            PTRACE_GETREGS => call.tracee.write_words(data, &self.register_set(slot, NT_PRSTATUS)?)?,
+            PTRACE_GETREGS => self.call.tracee.write_words(data, &self.register_set(slot, NT_PRSTATUS)?)?,
             _ => {
-                let [buffer, capacity] = call.tracee.read_words(data)?;
+                let [buffer, capacity] = self.call.tracee.read_words(data)?;
                 let mut words = self.register_set(slot, kind)?;
                 words.truncate(capacity as usize / 8);
-                call.tracee.write_words(buffer, &words)?;
-                call.tracee.write_words(data, &[buffer, 8 * words.len() as u64])?;
+                self.call.tracee.write_words(buffer, &words)?;
+                self.call.tracee.write_words(data, &[buffer, 8 * words.len() as u64])?;
             }
         }
         Ok(Action::Return(0))
     }
 
     /// Handles `wait4`, which reports once that such a thread has stopped.
-    pub(super) fn wait_for_stop_or_child(
-        &mut self,
-        call: &Call,
-        id: i32,
-        status: u64,
-    ) -> Result<Action, Errno> {
+    pub(super) fn wait_for_stop_or_child(&mut self, id: i32, status: u64) -> Result<Action, Errno> {
         let caller = self.kernel.task().process;
         let task = self.kernel.tasks.values_mut().find(|task| task.id == id);
         match task.map(|task| &mut task.state) {
             Some(State::Attached(it, _)) if it.tracer == caller && !it.is_reported => it.is_reported = true,
-            _ => return self.wait_for_child(call),
+            _ => return self.wait_for_child(),
         }
         self.kernel.shared.charge_file_call();
         if status != 0 {
-            call.tracee.write(status, &libc::W_STOPCODE(libc::SIGSTOP).to_ne_bytes())?;
+            self.call.tracee.write(status, &libc::W_STOPCODE(libc::SIGSTOP).to_ne_bytes())?;
         }
         Ok(Action::Return(id.into()))
     }

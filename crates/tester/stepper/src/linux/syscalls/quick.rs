@@ -47,27 +47,21 @@ impl Memory for Remote<'_> {
 }
 
 impl Syscall<'_> {
-    pub(super) fn use_futex(
-        &mut self,
-        call: &Call,
-        address: u64,
-        operation: u64,
-        value: u32,
-    ) -> Result<Action, Errno> {
-        if !quick::is_quick(call.number(), call.arguments()) {
+    pub(super) fn use_futex(&mut self, address: u64, operation: u64, value: u32) -> Result<Action, Errno> {
+        if !quick::is_quick(self.call.number(), self.call.arguments()) {
             let command = operation as i32 & libc::FUTEX_CMD_MASK;
             return self.refuse(&format!("uses futex operation {command}"), libc::ENOSYS);
         }
-        self.kernel.release_if_orphaned(call.tracee, Futex { address, value, bits: 0, operation });
-        self.answer_quickly(call)
+        self.kernel.release_if_orphaned(self.call.tracee, Futex { address, value, bits: 0, operation });
+        self.answer_quickly()
     }
 
     /// The code that the guest shares decodes the arguments.
-    pub(super) fn answer_quickly(&self, call: &Call) -> Result<Action, Errno> {
-        let arguments = call.arguments();
-        assert!(quick::is_quick(call.number(), arguments));
+    pub(super) fn answer_quickly(&self) -> Result<Action, Errno> {
+        let arguments = self.call.arguments();
+        assert!(quick::is_quick(self.call.number(), arguments));
         let memory = Remote {
-            tracee: call.tracee,
+            tracee: self.call.tracee,
             ids: &self.kernel.ids,
             words: &self.kernel.shared_words,
             word: OnceCell::new(),
@@ -75,22 +69,24 @@ impl Syscall<'_> {
         Ok(self
             .kernel
             .shared
-            .answer(call.number(), arguments, &memory)?
+            .answer(self.call.number(), arguments, &memory)?
             .map_or(Action::Yield, Action::Return))
     }
 
     /// Handles `gettimeofday`, which programs rarely call without the vDSO.
-    pub(super) fn read_calendar(&self, call: &Call, time: u64, zone: u64) -> Result<Action, Errno> {
+    pub(super) fn read_calendar(&self, time: u64, zone: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_poll();
-        call.tracee.write_words(time, &Layout::Timeval.encode(self.kernel.shared.clock.read(REALTIME)?))?;
-        call.tracee.write_words(zone, &[0]).map(|()| Action::Return(0))
+        self.call
+            .tracee
+            .write_words(time, &Layout::Timeval.encode(self.kernel.shared.clock.read(REALTIME)?))?;
+        self.call.tracee.write_words(zone, &[0]).map(|()| Action::Return(0))
     }
 
     /// The same for `time`.
-    pub(super) fn read_seconds(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+    pub(super) fn read_seconds(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_poll();
         let seconds = self.kernel.shared.clock.read(REALTIME)? / SECOND_NS;
-        call.tracee.write_words(address, &[seconds]).map(|()| Action::Return(seconds as i64))
+        self.call.tracee.write_words(address, &[seconds]).map(|()| Action::Return(seconds as i64))
     }
 }
 

@@ -5,48 +5,42 @@
 
 use libc::{EEXIST, EINVAL, ENOENT, IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::files::inode::{READ, WRITE};
 use crate::host::tracee::Errno;
 use crate::linux::kernel::ipc::Segment;
 use crate::shared::clock::TICK_NS;
 
 impl Syscall<'_> {
-    pub(super) fn attach_segment(
-        &mut self,
-        call: &Call,
-        id: u32,
-        address: u64,
-        flags: u64,
-    ) -> Result<Action, Errno> {
+    pub(super) fn attach_segment(&mut self, id: u32, address: u64, flags: u64) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         let Segment { bytes, permissions, inode, .. } = *self.segment(id)?;
         if inode.is_some() || address | flags != 0 {
             return self.refuse(UNSUPPORTED, libc::ENOSYS);
         }
         permissions.check(&self.ipc_caller(), READ | WRITE)?;
-        let result = self.map_instead(call, bytes, libc::MAP_SHARED);
-        self.kernel.shared_words.forget(call.process);
+        let result = self.map_instead(bytes, libc::MAP_SHARED);
+        self.kernel.shared_words.forget(self.call.process);
         let mapping =
-            result.and_then(|address| self.kernel.shared_words.locate(call.process, address as u64));
+            result.and_then(|address| self.kernel.shared_words.locate(self.call.process, address as u64));
         self.kernel.segments[id as usize].inode = mapping.map(|(inode, _)| inode);
         Ok(result.map_or(Action::Yield, |_| Action::Resume))
     }
 
-    pub(super) fn detach_segment(&mut self, call: &Call, address: u64) -> Result<Action, Errno> {
+    pub(super) fn detach_segment(&mut self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        let Some((inode, 0)) = self.kernel.shared_words.locate(call.process, address) else {
+        let Some((inode, 0)) = self.kernel.shared_words.locate(self.call.process, address) else {
             return Err(Errno(EINVAL));
         };
         let segment = self.kernel.segments.iter().rfind(|segment| segment.inode == Some(inode));
         let arguments = [address, segment.ok_or(Errno(EINVAL))?.bytes, 0, 0, 0, 0];
         Ok(self
             .kernel
-            .run_instead(call, libc::SYS_munmap, arguments)
+            .run_instead(self.call, libc::SYS_munmap, arguments)
             .map_or(Action::Yield, |_| Action::Resume))
     }
 
-    pub(super) fn control_segment(&mut self, _: &Call, id: u32, command: i32) -> Result<Action, Errno> {
+    pub(super) fn control_segment(&mut self, id: u32, command: i32) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         let caller = self.ipc_caller();
         let segment = self.segment(id)?;
@@ -58,13 +52,7 @@ impl Syscall<'_> {
         Ok(Action::Return(0))
     }
 
-    pub(super) fn get_segment(
-        &mut self,
-        _: &Call,
-        key: i32,
-        bytes: u64,
-        flags: i32,
-    ) -> Result<Action, Errno> {
+    pub(super) fn get_segment(&mut self, key: i32, bytes: u64, flags: i32) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         let caller = self.ipc_caller();
         match self.kernel.segments.iter().position(|segment| key != IPC_PRIVATE && segment.key == Some(key)) {

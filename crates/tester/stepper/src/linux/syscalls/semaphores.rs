@@ -2,7 +2,7 @@
 
 use ovid_sorted::SortedMap;
 
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::files::inode::{READ, WRITE};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
@@ -12,13 +12,7 @@ use crate::linux::kernel::threads::Until;
 use crate::shared::clock::{Layout, TICK_NS};
 
 impl Syscall<'_> {
-    pub(super) fn get_semaphores(
-        &mut self,
-        _: &Call,
-        key: i32,
-        count: i32,
-        flags: i32,
-    ) -> Result<Action, Errno> {
+    pub(super) fn get_semaphores(&mut self, key: i32, count: i32, flags: i32) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         let id = self.kernel.semaphores.get(
             &self.ipc_caller(),
@@ -32,21 +26,19 @@ impl Syscall<'_> {
 
     pub(super) fn control_semaphores(
         &mut self,
-        call: &Call,
         id: i32,
         index: u32,
         command: i32,
         argument: u64,
     ) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        let result = self.run_semaphore_command(call, id, index as usize, command & !IPC_64, argument)?;
+        let result = self.run_semaphore_command(id, index as usize, command & !IPC_64, argument)?;
         Ok(Action::Return(result.into()))
     }
 
     /// Applies all operations of a `semop`, or none.
     pub(super) fn change_semaphores(
         &mut self,
-        call: &Call,
         id: i32,
         address: u64,
         count: u64,
@@ -60,7 +52,7 @@ impl Syscall<'_> {
         if !(1..=OPERATIONS_MAX).contains(&count) {
             return Err(Errno(if count == 0 { libc::EINVAL } else { libc::E2BIG }));
         }
-        let bytes = call.tracee.read(address, 6 * count as usize)?;
+        let bytes = self.call.tracee.read(address, 6 * count as usize)?;
         let numbers: Vec<i32> = bytes.as_chunks().0.iter().map(|&it| i16::from_ne_bytes(it).into()).collect();
         let operations = numbers.as_chunks::<3>().0;
         set.permissions.check(&caller, if operations.iter().any(|it| it[1] != 0) { WRITE } else { READ })?;
@@ -77,18 +69,19 @@ impl Syscall<'_> {
                 return Err(Errno::AGAIN);
             } else {
                 let timeout_ns =
-                    (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
+                    (timeout != 0).then(|| Layout::Timespec.decode(self.call.tracee.read_words(timeout)?));
                 let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
-                return Ok(call.wait(Until::Change(self.kernel.progress.changes), deadline_ns));
+                return Ok(self.call.wait(Until::Change(self.kernel.progress.changes), deadline_ns));
             }
         }
         for (index, value) in changed {
             assert!((0..=VALUE_MAX).contains(&value));
             set.values[index] = value;
-            set.changers[index] = self.kernel.ids.shown(call.process);
+            set.changers[index] = self.kernel.ids.shown(self.call.process);
         }
         for &[index, amount, _] in operations.iter().filter(|[.., flags]| flags & SEM_UNDO != 0) {
-            *set.undo.entry((self.kernel.ids.shown(call.process), index as usize)).or_default() -= amount;
+            *set.undo.entry((self.kernel.ids.shown(self.call.process), index as usize)).or_default() -=
+                amount;
         }
         self.kernel.progress.changes += 1;
         Ok(Action::Return(0))
@@ -96,7 +89,6 @@ impl Syscall<'_> {
 
     fn run_semaphore_command(
         &mut self,
-        call: &Call,
         id: i32,
         index: usize,
         command: i32,
@@ -117,7 +109,7 @@ impl Syscall<'_> {
             libc::GETALL => {
                 let bytes: Vec<u8> =
                     set.values.iter().flat_map(|&value| (value as u16).to_ne_bytes()).collect();
-                return call.tracee.write(argument, &bytes).map(|()| 0);
+                return self.call.tracee.write(argument, &bytes).map(|()| 0);
             }
             libc::IPC_STAT => {
                 // Two times and the number of semaphores follow.
@@ -126,10 +118,10 @@ impl Syscall<'_> {
                 let rest =
                     [&[0, 0, 0, has_changed.into()], TIME_PADDING, &[1], TIME_PADDING, &[count as u64, 0, 0]]
                         .concat();
-                return call.tracee.write_words(argument, &[&owners[..], &rest].concat()).map(|()| 0);
+                return self.call.tracee.write_words(argument, &[&owners[..], &rest].concat()).map(|()| 0);
             }
             libc::IPC_SET => {
-                set.permissions.set(call.tracee.read_words(argument)?);
+                set.permissions.set(self.call.tracee.read_words(argument)?);
                 return Ok(0);
             }
             libc::IPC_RMID => {
@@ -140,7 +132,7 @@ impl Syscall<'_> {
             libc::SETVAL if index < count => vec![(index, argument as i32)],
             libc::SETVAL => return Err(Errno::INVAL),
             libc::SETALL => {
-                let bytes = call.tracee.read(argument, 2 * count)?;
+                let bytes = self.call.tracee.read(argument, 2 * count)?;
                 bytes.as_chunks().0.iter().map(|&it| u16::from_ne_bytes(it).into()).enumerate().collect()
             }
             other => return self.refuse(&format!("uses command {other} of semctl"), libc::EINVAL),
@@ -150,7 +142,7 @@ impl Syscall<'_> {
         }
         for (index, value) in values {
             set.values[index] = value;
-            set.changers[index] = self.kernel.ids.shown(call.process);
+            set.changers[index] = self.kernel.ids.shown(self.call.process);
             set.undo.retain(|&(_, other), _| other != index);
         }
         self.kernel.progress.changes += 1;

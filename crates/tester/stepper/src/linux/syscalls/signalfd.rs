@@ -6,21 +6,27 @@ use std::rc::Rc;
 use libc::POLLIN;
 
 use super::transfers::{Transfer, total};
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::host::tracee::Errno;
 use crate::linux::kernel::open_files::{File, SignalFile};
 use crate::linux::kernel::signals::Info;
 
 impl Syscall<'_> {
-    pub(super) fn open_signal_file(&mut self, call: &Call, mask_address: u64) -> Result<Action, Errno> {
+    pub(super) fn open_signal_file(&mut self, mask_address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_work();
-        let [mask] = call.tracee.read_words(mask_address)?;
-        let Some(number @ 0..) = self.kernel.complete(call) else { return Ok(Action::Resume) };
-        if let Some(File::Signals(signals)) = self.kernel.descriptors.emulated(call.process, number as i32) {
+        let [mask] = self.call.tracee.read_words(mask_address)?;
+        let Some(number @ 0..) = self.kernel.complete(self.call) else { return Ok(Action::Resume) };
+        if let Some(File::Signals(signals)) =
+            self.kernel.descriptors.emulated(self.call.process, number as i32)
+        {
             signals.mask.set(mask);
         } else {
             let signals = SignalFile { mask: mask.into(), readers: RefCell::default() };
-            self.kernel.descriptors.set(call.process, number as i32, Some(File::Signals(Rc::new(signals))));
+            self.kernel.descriptors.set(
+                self.call.process,
+                number as i32,
+                Some(File::Signals(Rc::new(signals))),
+            );
         }
         self.kernel.signals.note_signal_file(self.kernel.task().process);
         self.kernel.update_signal_files();
@@ -44,8 +50,8 @@ impl Syscall<'_> {
         let bytes: Vec<u8> = pending.take(count_max).flat_map(encode).flat_map(i32::to_ne_bytes).collect();
         if bytes.is_empty() {
             signals.readers.borrow_mut().remove(&transfer.call.process);
-            let may_wait = self.descriptor(transfer.call, transfer.fd)?.is_blocking();
-            return self.retry_when(transfer.call, File::Signals(signals), POLLIN, may_wait);
+            let may_wait = self.descriptor(transfer.fd)?.is_blocking();
+            return self.retry_when(File::Signals(signals), POLLIN, may_wait);
         }
         let mut rest = &bytes[..];
         for (address, length) in buffers {

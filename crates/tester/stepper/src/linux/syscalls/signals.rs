@@ -42,7 +42,6 @@ impl Syscall<'_> {
     /// `given` is the address of a `siginfo_t`, or 0.
     pub(super) fn send_signal(
         &mut self,
-        call: &Call,
         receiver: Receiver,
         signal: i32,
         given: u64,
@@ -64,7 +63,7 @@ impl Syscall<'_> {
             0,
         );
         if given != 0 {
-            let bytes = call.tracee.read(given, size_of::<Info>())?;
+            let bytes = self.call.tracee.read(given, size_of::<Info>())?;
             for (field, &word) in info.0.iter_mut().zip(bytes.as_chunks().0).skip(1) {
                 *field = i32::from_ne_bytes(word);
             }
@@ -101,7 +100,6 @@ impl Syscall<'_> {
 
     pub(super) fn set_handler(
         &mut self,
-        call: &Call,
         signal: i32,
         new: u64,
         old: u64,
@@ -117,21 +115,21 @@ impl Syscall<'_> {
         }
         let before = self.kernel.signals.handler(self.kernel.task().process, signal);
         if new != 0 {
-            let [address, flags, restorer, mask] = call.tracee.read_words(new)?;
+            let [address, flags, restorer, mask] = self.call.tracee.read_words(new)?;
             let handler =
                 Handler { address, flags: flags & KNOWN_FLAGS, restorer, mask: mask & !UNBLOCKABLE };
             self.kernel.signals.set_handler(id, signal, handler);
         }
-        call.tracee.write_words(old, &[before.address, before.flags, before.restorer, before.mask])?;
+        self.call.tracee.write_words(old, &[before.address, before.flags, before.restorer, before.mask])?;
         Ok(Action::Return(0))
     }
 
-    pub(super) fn set_signal_stack(&mut self, call: &Call, new: u64, old: u64) -> Result<Action, Errno> {
+    pub(super) fn set_signal_stack(&mut self, new: u64, old: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let before = self.kernel.task().stack;
-        let pointer = *call::sp(&mut { call.registers });
+        let pointer = *call::sp(&mut { self.call.registers });
         if new != 0 {
-            let words @ [_, flags, bytes] = call.tracee.read_words(new)?;
+            let words @ [_, flags, bytes] = self.call.tracee.read_words(new)?;
             if before.contains(pointer) {
                 return Err(Errno(EPERM));
             } else if flags as i32 & i32::MAX > libc::SS_DISABLE {
@@ -141,55 +139,57 @@ impl Syscall<'_> {
             }
             self.kernel.task_mut().stack = Stack::of(words);
         }
-        call.tracee.write_words(old, &before.words(pointer)).map(|()| Action::Return(0))
+        self.call.tracee.write_words(old, &before.words(pointer)).map(|()| Action::Return(0))
     }
 
-    pub(super) fn list_pending_signals(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+    pub(super) fn list_pending_signals(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_poll();
         let set = self.kernel.signals.pending(self.kernel.current) & self.kernel.shared.thread().mask.get();
-        call.tracee.write_words(address, &[set]).map(|()| Action::Return(0))
+        self.call.tracee.write_words(address, &[set]).map(|()| Action::Return(0))
     }
 
-    pub(super) fn leave_handler(&mut self, call: &Call) -> Action {
+    pub(super) fn leave_handler(&mut self) -> Action {
         self.kernel.shared.charge_file_call();
-        let mut registers = call.registers;
-        let Ok((mask, stack)) = arch::pop_frame(call.tracee, &mut registers) else {
+        let mut registers = self.call.registers;
+        let Ok((mask, stack)) = arch::pop_frame(self.call.tracee, &mut registers) else {
             self.kernel.kill_process(self.kernel.task().process, SIGSEGV);
             return Action::Yield;
         };
         self.kernel.shared.thread().mask.set(mask & !UNBLOCKABLE);
-        if !self.kernel.task().stack.contains(*call::sp(&mut { call.registers })) {
+        if !self.kernel.task().stack.contains(*call::sp(&mut { self.call.registers })) {
             self.kernel.task_mut().stack = Stack::of(stack);
         }
         Action::Jump(Box::new(registers))
     }
 
-    pub(super) fn pause(&self, call: &Call) -> Action {
+    pub(super) fn pause(&self) -> Action {
         self.kernel.shared.clock.spend(TICK_NS);
-        call.wait(Until::Signal(0), None)
+        self.call.wait(Until::Signal(0), None)
     }
 
     /// Handles `rt_sigsuspend`.
-    pub(super) fn pause_with_mask(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+    pub(super) fn pause_with_mask(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        let [mask] = call.tracee.read_words(address)?;
-        let wait = Wait { mask: Some(mask & !UNBLOCKABLE), ..Wait::new(call, Until::Signal(0), None) };
+        let [mask] = self.call.tracee.read_words(address)?;
+        let wait = Wait { mask: Some(mask & !UNBLOCKABLE), ..Wait::new(self.call, Until::Signal(0), None) };
         Ok(Action::Wait(Box::new(wait)))
     }
 
-    pub(super) fn wait_for_signal(&self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn wait_for_signal(&self) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        let SignalWait { set, timeout, .. } = SignalWait::of(call);
-        let [set] = call.tracee.read_words(set)?;
-        let timeout_ns = (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
-        Ok(call.wait(Until::Signal(set), timeout_ns.transpose()?.and_then(|it| self.deadline_after(it))))
+        let SignalWait { set, timeout, .. } = SignalWait::of(self.call);
+        let [set] = self.call.tracee.read_words(set)?;
+        let timeout_ns =
+            (timeout != 0).then(|| Layout::Timespec.decode(self.call.tracee.read_words(timeout)?));
+        Ok(self.call.wait(Until::Signal(set), timeout_ns.transpose()?.and_then(|it| self.deadline_after(it))))
     }
 
     /// Ends an `rt_sigtimedwait` that no handler has interrupted.
-    pub(super) fn accept_signal(&mut self, call: &Call, set: u64) -> Result<Action, Errno> {
+    pub(super) fn accept_signal(&mut self, set: u64) -> Result<Action, Errno> {
         let info = self.kernel.signals.take(self.kernel.current, set).ok_or(Errno::AGAIN)?;
-        call.tracee
-            .write_words(SignalWait::of(call).info, &info.words())
+        self.call
+            .tracee
+            .write_words(SignalWait::of(self.call).info, &info.words())
             .map(|()| Action::Return(info.signal().into()))
     }
 }

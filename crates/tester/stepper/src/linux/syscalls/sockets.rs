@@ -32,13 +32,7 @@ pub(super) enum SocketOperation {
 }
 
 impl Syscall<'_> {
-    pub(super) fn socket(
-        &mut self,
-        call: &Call,
-        family: c_int,
-        kind: c_int,
-        protocol: c_int,
-    ) -> Result<Action, Errno> {
+    pub(super) fn socket(&mut self, family: c_int, kind: c_int, protocol: c_int) -> Result<Action, Errno> {
         if !self.kernel.is_server && (family == AF_UNIX || !self.kernel.observers.need_sockets()) {
             if family == AF_UNIX {
                 // The C library tries to reach a name service daemon over a Unix socket. If that fails, it
@@ -50,7 +44,7 @@ impl Syscall<'_> {
         }
         self.kernel.shared.clock.spend(TICK_NS);
         let protocol = match (family, kind & !FLAGS, protocol) {
-            (AF_UNIX, ..) => return Ok(self.create_unix_socket(call, kind)),
+            (AF_UNIX, ..) => return Ok(self.create_unix_socket(kind)),
             (AF_INET | AF_INET6, libc::SOCK_STREAM, 0 | libc::IPPROTO_TCP) => Protocol::Tcp,
             (AF_INET | AF_INET6, libc::SOCK_DGRAM, 0 | libc::IPPROTO_UDP)
             | (AF_NETLINK, libc::SOCK_DGRAM | libc::SOCK_RAW, libc::NETLINK_ROUTE) => Protocol::Udp,
@@ -67,48 +61,41 @@ impl Syscall<'_> {
         let is_blocking = Cell::new(kind & libc::SOCK_NONBLOCK == 0);
         let options = RefCell::default();
         let socket = Socket { id, stack, family, protocol, is_blocking, options };
-        let Some(number) = self.open_placeholder(call, kind) else { return Ok(Action::Resume) };
-        self.kernel.descriptors.set(call.process, number, Some(File::Socket(Rc::new(socket))));
+        let Some(number) = self.open_placeholder(kind) else { return Ok(Action::Resume) };
+        self.kernel.descriptors.set(self.call.process, number, Some(File::Socket(Rc::new(socket))));
         Ok(Action::Resume)
     }
 
-    pub(super) fn control_socket(
-        &mut self,
-        call: &Call,
-        fd: c_int,
-        operation: SocketOperation,
-    ) -> Result<Action, Errno> {
+    pub(super) fn control_socket(&mut self, fd: c_int, operation: SocketOperation) -> Result<Action, Errno> {
         match operation {
             SocketOperation::Bind | SocketOperation::Listen(_) => self.kernel.shared.clock.spend(TICK_NS),
-            SocketOperation::Connect if self.socket_of(call, fd).is_some() => {
-                self.kernel.shared.charge_work()
-            }
+            SocketOperation::Connect if self.socket_of(fd).is_some() => self.kernel.shared.charge_work(),
             SocketOperation::Connect => self.kernel.shared.charge_poll(),
             _ => self.kernel.shared.charge_file_call(),
         }
-        let Some(socket) = self.socket_of(call, fd) else {
-            return self.control_unix_socket(call, fd, operation);
+        let Some(socket) = self.socket_of(fd) else {
+            return self.control_unix_socket(fd, operation);
         };
         let network = socket.network();
         let id = socket.id;
         let store = |address: &Address| {
-            AddressBuffer::of(call)?.pop().ok_or(Errno(libc::EFAULT))?.store(call.tracee, address)
+            AddressBuffer::of(self.call)?.pop().ok_or(Errno(libc::EFAULT))?.store(self.call.tracee, address)
         };
         let is_netlink = socket.family == AF_NETLINK;
         match operation {
             SocketOperation::ShowName if is_netlink => {
-                store(&netlink_address(self.kernel.ids.shown(call.process)))?
+                store(&netlink_address(self.kernel.ids.shown(self.call.process)))?
             }
             _ if is_netlink => {}
             SocketOperation::Bind => {
-                let address = socket.decode(&given_address(call)?, false)?;
+                let address = socket.decode(&given_address(self.call)?, false)?;
                 if self.kernel.interfaces.iter().all(Interface::is_loopback) {
                     check_privilege(address)?;
                 }
                 network.bind(id, address)?;
             }
             SocketOperation::Listen(backlog) => network.listen(id, backlog)?,
-            SocketOperation::Connect => return self.dial(call, &socket, &given_address(call)?),
+            SocketOperation::Connect => return self.dial(&socket, &given_address(self.call)?),
             SocketOperation::ShowName => store(&socket.encode(Some(socket.status().local)))?,
             SocketOperation::ShowPeer => match socket.status() {
                 Status { state: State::SynSent | State::Closed | State::TimeWait, .. }
@@ -124,8 +111,8 @@ impl Syscall<'_> {
     }
 
     /// Begins a `connect`. A refusal that takes no time on the wire counts towards the host's redials.
-    fn dial(&mut self, call: &Call, socket: &Rc<Socket>, address: &Address) -> Result<Action, Errno> {
-        let action = self.connect(call, Rc::clone(socket));
+    fn dial(&mut self, socket: &Rc<Socket>, address: &Address) -> Result<Action, Errno> {
+        let action = self.connect(Rc::clone(socket));
         let is_refused = matches!(action, Ok(Action::Wait(_)) | Err(Errno::INPROGRESS))
             && socket.status().state == State::Closed;
         let now_ns = self.kernel.shared.clock.now();
@@ -135,40 +122,40 @@ impl Syscall<'_> {
             return action;
         }
         self.kernel.notice(Notice::Slowed("dials a closed port in a loop without a pause".to_owned()));
-        let Err(Errno(errno)) = action.and_then(|_| self.connect(call, Rc::clone(socket))) else {
+        let Err(Errno(errno)) = action.and_then(|_| self.connect(Rc::clone(socket))) else {
             unreachable!("a blocking call reports the refusal when it is repeated")
         };
         Ok(self.suspend(Phase::RETURNING, -i64::from(errno), now_ns + delay_ns))
     }
 
     /// A blocking `connect` is repeated when the handshake has ended, and then reports its result.
-    pub(super) fn connect(&mut self, call: &Call, socket: Rc<Socket>) -> Result<Action, Errno> {
-        let given = given_address(call)?;
+    pub(super) fn connect(&mut self, socket: Rc<Socket>) -> Result<Action, Errno> {
+        let given = given_address(self.call)?;
         let dissolves = given.family() == Some(libc::AF_UNSPEC);
         let address = (!dissolves).then(|| socket.decode(&given, true)).transpose()?;
         match socket.network().connect(socket.id, address) {
             Err(Errno::INPROGRESS | Errno::ALREADY) if socket.is_blocking.get() => {
-                Ok(self.wait_on_socket(call, socket, POLLOUT, 0))
+                Ok(self.wait_on_socket(socket, POLLOUT, 0))
             }
             result => result.map(|()| Action::Return(0)),
         }
     }
 
-    pub(super) fn accept(&mut self, call: &Call, fd: c_int) -> Result<Action, Errno> {
-        if let Some(listener) = self.socket_of(call, fd) {
-            return self.accept_connection(call, listener);
+    pub(super) fn accept(&mut self, fd: c_int) -> Result<Action, Errno> {
+        if let Some(listener) = self.socket_of(fd) {
+            return self.accept_connection(listener);
         }
-        let listener = self.unix_socket_of(call, fd).inspect_err(|_| self.kernel.shared.charge_poll())?;
-        self.accept_unix(call, listener)
+        let listener = self.unix_socket_of(fd).inspect_err(|_| self.kernel.shared.charge_poll())?;
+        self.accept_unix(listener)
     }
 
-    pub(super) fn accept_connection(&mut self, call: &Call, listener: Rc<Socket>) -> Result<Action, Errno> {
-        let flags = accept_flags(call);
+    pub(super) fn accept_connection(&mut self, listener: Rc<Socket>) -> Result<Action, Errno> {
+        let flags = accept_flags(self.call);
         let is_listening = listener.status().state == State::Listen;
         if flags & !FLAGS != 0 || !is_listening || listener.events() & POLLIN == 0 {
             if is_listening && listener.is_blocking.get() && flags & !FLAGS == 0 {
                 self.kernel.shared.clock.spend(TICK_NS);
-                return Ok(self.wait_on_socket(call, listener, POLLIN, 0));
+                return Ok(self.wait_on_socket(listener, POLLIN, 0));
             }
             self.kernel.shared.charge_poll();
             let is_invalid = flags & !FLAGS != 0;
@@ -179,9 +166,9 @@ impl Syscall<'_> {
             };
         }
         self.kernel.shared.charge_work();
-        let buffer = AddressBuffer::of(call)?.pop();
+        let buffer = AddressBuffer::of(self.call)?.pop();
         // Without a free descriptor, the connection stays in the queue.
-        let Some(number) = self.open_placeholder(call, flags) else { return Ok(Action::Resume) };
+        let Some(number) = self.open_placeholder(flags) else { return Ok(Action::Resume) };
         let socket = Socket {
             id: listener.network().accept(listener.id).expect("the listener is readable"),
             stack: Rc::clone(&listener.stack),
@@ -190,37 +177,32 @@ impl Syscall<'_> {
             ..*listener
         };
         if let Some(buffer) = buffer {
-            let _ = buffer.store(call.tracee, &socket.encode(socket.status().peer));
+            let _ = buffer.store(self.call.tracee, &socket.encode(socket.status().peer));
         }
-        self.kernel.descriptors.set(call.process, number, Some(File::Socket(Rc::new(socket))));
+        self.kernel.descriptors.set(self.call.process, number, Some(File::Socket(Rc::new(socket))));
         Ok(Action::Resume)
     }
 
     /// The network socket behind one of the caller's descriptors.
-    pub(super) fn socket_of(&self, call: &Call, fd: c_int) -> Option<Rc<Socket>> {
-        self.kernel.descriptors.socket(call.process, fd)
+    pub(super) fn socket_of(&self, fd: c_int) -> Option<Rc<Socket>> {
+        self.kernel.descriptors.socket(self.call.process, fd)
     }
 
     /// Holds a call until the socket has one of the events, or its timeout for them has passed. The call has
     /// transferred `done` bytes so far.
-    pub(super) fn wait_on_socket(
-        &mut self,
-        call: &Call,
-        socket: Rc<Socket>,
-        events: i16,
-        done: usize,
-    ) -> Action {
+    pub(super) fn wait_on_socket(&mut self, socket: Rc<Socket>, events: i16, done: usize) -> Action {
         let option = if events == POLLOUT { libc::SO_SNDTIMEO } else { libc::SO_RCVTIMEO };
         let deadline_ns = self.timeout_deadline(socket.option(libc::SOL_SOCKET, option));
         let failure = if socket.protocol == Protocol::Udp { FAILED } else { POLLERR };
         let interest = Interest { file: File::Socket(socket), events: events | failure | POLLHUP };
-        call.wait(Until::Socket { interest, done, unread_min: 0 }, deadline_ns)
+        self.call.wait(Until::Socket { interest, done, unread_min: 0 }, deadline_ns)
     }
 
     /// Ends a call by creating a placeholder. Returns its number, unless the call has failed.
-    pub(super) fn open_placeholder(&mut self, call: &Call, flags: c_int) -> Option<c_int> {
+    pub(super) fn open_placeholder(&mut self, flags: c_int) -> Option<c_int> {
         let kind = (libc::SOCK_STREAM | flags & FLAGS) as u64;
-        let number = self.kernel.run_instead(call, libc::SYS_socket, [AF_UNIX as u64, kind, 0, 0, 0, 0])?;
+        let number =
+            self.kernel.run_instead(self.call, libc::SYS_socket, [AF_UNIX as u64, kind, 0, 0, 0, 0])?;
         (number >= 0).then_some(number as c_int)
     }
 }

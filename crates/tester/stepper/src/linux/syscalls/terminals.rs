@@ -14,7 +14,7 @@ use libc::*;
 
 use super::requests::Request;
 use super::transfers::{self, Transfer};
-use super::{Action, Call, Syscall, names, proc, status};
+use super::{Action, Syscall, names, proc, status};
 use crate::EPOCH_NS;
 use crate::files::attributes::Status;
 use crate::files::inode::{Attributes, Caller, Kind};
@@ -35,22 +35,22 @@ pub(super) enum Device {
 }
 
 impl Syscall<'_> {
-    pub(super) fn terminal_of(&self, call: &Call, number: c_int) -> Option<Rc<End>> {
-        let File::Terminal(end) = self.kernel.descriptors.emulated(call.process, number)? else {
+    pub(super) fn terminal_of(&self, number: c_int) -> Option<Rc<End>> {
+        let File::Terminal(end) = self.kernel.descriptors.emulated(self.call.process, number)? else {
             return None;
         };
         Some(Rc::clone(end))
     }
 
     /// The device that a path leads to, by its name or through a descriptor's link in /proc.
-    pub(super) fn terminal_at(&self, call: &Call, file: &Resolved) -> Option<Device> {
+    pub(super) fn terminal_at(&self, file: &Resolved) -> Option<Device> {
         if matches!(bytes(&file.shown), b"/dev/ptmx" | b"/dev/pts/ptmx") {
             return Some(Device::Master);
         }
         if let Some(name) = bytes(&file.shown).strip_prefix(b"/dev/pts/") {
             return str::from_utf8(name).ok()?.parse().ok().map(Device::Slave);
         }
-        let (owner, number) = proc::linked_descriptor(call, &file.real)?;
+        let (owner, number) = proc::linked_descriptor(self.call, &file.real)?;
         let File::Terminal(end) = self.kernel.descriptors.emulated(owner, number)? else { return None };
         Some(Device::of(end))
     }
@@ -65,12 +65,7 @@ impl Syscall<'_> {
         Ok(Device::Slave(number))
     }
 
-    pub(super) fn open_terminal(
-        &mut self,
-        call: &Call,
-        device: Device,
-        flags: c_int,
-    ) -> Result<Action, Errno> {
+    pub(super) fn open_terminal(&mut self, device: Device, flags: c_int) -> Result<Action, Errno> {
         if flags & O_DIRECTORY != 0 {
             return Err(Errno::NOTDIR);
         }
@@ -78,23 +73,24 @@ impl Syscall<'_> {
             Device::Master => self.kernel.terminals.open_master(flags & O_ACCMODE),
             Device::Slave(number) => self.kernel.terminals.open_slave(number, flags & O_ACCMODE),
         }?);
-        self.stop_at_ioctl(call)?;
-        if let Some(number) = self.open_placeholder(call, flags) {
+        self.stop_at_ioctl()?;
+        if let Some(number) = self.open_placeholder(flags) {
             if !end.is_master && flags & O_NOCTTY == 0 && end.access != O_WRONLY {
                 // The `open` also succeeds for a caller that cannot take control.
                 let _ = self.take_control(&end);
             }
-            self.kernel.descriptors.set(call.process, number, Some(File::Terminal(end)));
+            self.kernel.descriptors.set(self.call.process, number, Some(File::Terminal(end)));
         }
         Ok(Action::Resume)
     }
 
     /// Runtimes ask whether each file is a terminal. Only a process that may have one stops for that.
-    pub(super) fn stop_at_ioctl(&mut self, call: &Call) -> Result<(), Errno> {
+    pub(super) fn stop_at_ioctl(&mut self) -> Result<(), Errno> {
         if !self.kernel.process().stops_at_ioctl {
-            self.kernel
-                .interceptor
-                .add_filter(call, &filter::assemble([(SYS_ioctl, Rule::Stop)].into_iter(), Rule::Allow))?;
+            self.kernel.interceptor.add_filter(
+                self.call,
+                &filter::assemble([(SYS_ioctl, Rule::Stop)].into_iter(), Rule::Allow),
+            )?;
             self.kernel.process_mut().stops_at_ioctl = true;
         }
         Ok(())
@@ -103,15 +99,14 @@ impl Syscall<'_> {
     /// Answers a call on a name or on attributes if it concerns a terminal.
     pub(super) fn describe_terminal(
         &self,
-        call: &Call,
         request: &Request,
         flags: c_int,
         target: &Target,
     ) -> Option<Result<i64, Errno>> {
         let device = if target.name.is_empty() && flags & AT_EMPTY_PATH != 0 {
-            Device::of(&*self.terminal_of(call, call.fd())?)
+            Device::of(&*self.terminal_of(self.call.fd())?)
         } else {
-            self.terminal_at(call, &target.file)?
+            self.terminal_at(&target.file)?
         };
         let is_link = target.file.shown.starts_with("/proc");
         let (name, mode, number) = match device {
@@ -126,7 +121,7 @@ impl Syscall<'_> {
         };
         Some(match *request {
             Request::ReadLink(buffer, capacity) if is_link => {
-                names::write_link(call, name.as_bytes(), buffer, capacity)
+                names::write_link(self.call, name.as_bytes(), buffer, capacity)
             }
             Request::ReadLink(..) => Err(Errno::INVAL),
             Request::Status { .. } if is_link && flags & AT_SYMLINK_NOFOLLOW != 0 => return None,
@@ -141,10 +136,10 @@ impl Syscall<'_> {
                     pages: 0,
                     attributes: Attributes::new(mode, &owner),
                 };
-                status::write_device(call.tracee, buffer, &status, number, is_extended).map(|()| 0)
+                status::write_device(self.call.tracee, buffer, &status, number, is_extended).map(|()| 0)
             }
             Request::DiskStatus(buffer) => {
-                status::write_disk(call.tracee, buffer, DEVPTS_SUPER_MAGIC as u64, false).map(|()| 0)
+                status::write_disk(self.call.tracee, buffer, DEVPTS_SUPER_MAGIC as u64, false).map(|()| 0)
             }
             Request::Access(wanted) if wanted & X_OK as u32 == 0 => Ok(0),
             // Every user of the host may open a terminal, so these have no effect.
@@ -164,7 +159,7 @@ impl Syscall<'_> {
         if capacity == 0 || end.is_hung_up() {
             return Ok(Action::Return(0));
         }
-        let is_blocking = self.file_of(transfer.call, transfer.fd)?.0.is_blocking();
+        let is_blocking = self.file_of(transfer.fd)?.0.is_blocking();
         let settings = end.terminal().discipline.settings();
         let awaited = if is_blocking && capacity >= settings.read_bytes_min() { POLLIN } else { HAS_INPUT };
         if end.events() & awaited != 0 {
@@ -195,12 +190,12 @@ impl Syscall<'_> {
     pub(super) fn write_terminal(&mut self, transfer: &Transfer<'_>, end: Rc<End>) -> Result<Action, Errno> {
         self.kernel.shared.charge_poll();
         check_transfer(transfer, end.access != O_RDONLY)?;
-        let is_blocking = self.file_of(transfer.call, transfer.fd)?.0.is_blocking();
+        let is_blocking = self.file_of(transfer.fd)?.0.is_blocking();
         let room = end.room_bytes();
         if end.is_hung_up() || room == 0 && end.events() & POLLHUP != 0 {
             return Err(Errno(EIO));
         } else if room == 0 {
-            return self.retry_when(transfer.call, File::Terminal(end), POLLOUT, is_blocking);
+            return self.retry_when(File::Terminal(end), POLLOUT, is_blocking);
         }
         self.kernel.shared.note_progress();
         let bytes = transfer.gather(if is_blocking { usize::MAX } else { room })?;
@@ -213,22 +208,21 @@ impl Syscall<'_> {
     /// Handles `ioctl`.
     pub(super) fn control_terminal(
         &mut self,
-        call: &Call,
         end: &End,
         request: c_int,
         argument: u64,
     ) -> Result<Action, Errno> {
         let request = Ioctl::from(request as u32);
-        let store = |value: u32| call.tracee.write(argument, &value.to_ne_bytes());
+        let store = |value: u32| self.call.tracee.write(argument, &value.to_ne_bytes());
         let mut settings = end.terminal().discipline.settings();
         match request {
             FIONBIO | FIOCLEX | FIONCLEX => return Ok(Action::Pass),
             _ if end.is_hung_up() => return Err(Errno(EIO)),
-            TCGETS => call.tracee.write(argument, &settings.0[..Termios::SHORT_BYTES])?,
-            TCGETS2 => call.tracee.write(argument, &settings.0)?,
+            TCGETS => self.call.tracee.write(argument, &settings.0[..Termios::SHORT_BYTES])?,
+            TCGETS2 => self.call.tracee.write(argument, &settings.0)?,
             TCSETS..=TCSETSF | TCSETS2..=TCSETSF2 => {
                 let length = if request <= TCSETSF { Termios::SHORT_BYTES } else { settings.0.len() };
-                settings.0[..length].copy_from_slice(&call.tracee.read(argument, length)?);
+                settings.0[..length].copy_from_slice(&self.call.tracee.read(argument, length)?);
                 let mut terminal = end.terminal();
                 if matches!(request, TCSETSF | TCSETSF2) {
                     terminal.discipline.discard_input();
@@ -236,9 +230,9 @@ impl Syscall<'_> {
                 terminal.discipline.configure(settings);
                 terminal.changes += 1;
             }
-            TIOCGWINSZ => call.tracee.write(argument, &end.terminal().size.to_ne_bytes())?,
+            TIOCGWINSZ => self.call.tracee.write(argument, &end.terminal().size.to_ne_bytes())?,
             TIOCSWINSZ => {
-                let [size] = call.tracee.read_words(argument)?;
+                let [size] = self.call.tracee.read_words(argument)?;
                 self.kernel.resize_terminal(end, size);
             }
             FIONREAD => store(end.unread_bytes() as u32)?,
@@ -260,13 +254,15 @@ impl Syscall<'_> {
                 terminal.changes += 1;
             }
             TIOCGPTN if end.is_master => store(end.number)?,
-            TIOCSPTLCK if end.is_master => end.terminal().is_unlocked = call.tracee.read_u32(argument)? == 0,
+            TIOCSPTLCK if end.is_master => {
+                end.terminal().is_unlocked = self.call.tracee.read_u32(argument)? == 0
+            }
             TIOCGPTPEER if end.is_master => {
-                return self.open_terminal(call, Device::Slave(end.number), argument as c_int);
+                return self.open_terminal(Device::Slave(end.number), argument as c_int);
             }
             TIOCSCTTY => self.take_control(end)?,
             TIOCGPGRP | TIOCSPGRP | TIOCGSID | TIOCNOTTY => {
-                self.control_jobs(call, end, request, argument)?;
+                self.control_jobs(end, request, argument)?;
             }
             TIOCPKT | TIOCSIG | TIOCSTI | TIOCSETD | TIOCEXCL | FIOASYNC => {
                 return self.refuse(&format!("uses the ioctl {request:#x} on a terminal"), ENOTTY);
@@ -291,8 +287,8 @@ impl Syscall<'_> {
         Ok(())
     }
 
-    fn control_jobs(&mut self, call: &Call, end: &End, request: Ioctl, address: u64) -> Result<(), Errno> {
-        let store = |id: i32| call.tracee.write(address, &id.to_ne_bytes());
+    fn control_jobs(&mut self, end: &End, request: Ioctl, address: u64) -> Result<(), Errno> {
+        let store = |id: i32| self.call.tracee.write(address, &id.to_ne_bytes());
         let session = self.kernel.process().relations().session;
         let control = end.terminal().control;
         let is_own = control.is_some_and(|it| it.session == session);
@@ -300,7 +296,8 @@ impl Syscall<'_> {
             TIOCGPGRP if is_own || end.is_master => store(control.map_or(0, |it| it.foreground))?,
             TIOCGSID if is_own || end.is_master => store(control.ok_or(Errno(ENOTTY))?.session)?,
             TIOCSPGRP if is_own => {
-                let foreground = i32::try_from(call.tracee.read_u32(address)?).map_err(|_| Errno::INVAL)?;
+                let foreground =
+                    i32::try_from(self.call.tracee.read_u32(address)?).map_err(|_| Errno::INVAL)?;
                 let member = self.kernel.processes.members(foreground).next().unwrap_or(foreground);
                 if self.kernel.processes.relations(member)?.session != session {
                     return Err(Errno::PERM);

@@ -3,7 +3,7 @@
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use super::{Action, Call, Syscall};
+use super::{Action, Syscall};
 use crate::host::tracee::Errno;
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::timers::{Event, Timer};
@@ -19,19 +19,19 @@ pub(super) enum TimerName {
 }
 
 impl Syscall<'_> {
-    pub(super) fn update_unread_timer(&mut self, call: &Call, fd: RawFd) {
+    pub(super) fn update_unread_timer(&mut self, fd: RawFd) {
         let now_ns = self.kernel.shared.clock.now();
-        if let Ok(timer) = self.timer_of(call, TimerName::File(fd)) {
+        if let Ok(timer) = self.timer_of(TimerName::File(fd)) {
             timer.catch_up(now_ns);
         }
     }
 
-    pub(super) fn show_overrun(&mut self, call: &Call, id: i32) -> Result<Action, Errno> {
+    pub(super) fn show_overrun(&mut self, id: i32) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        Ok(Action::Return(self.timer_of(call, TimerName::Posix(id))?.overrun() as i64))
+        Ok(Action::Return(self.timer_of(TimerName::Posix(id))?.overrun() as i64))
     }
 
-    pub(super) fn delete_timer(&mut self, _: &Call, id: i32) -> Result<Action, Errno> {
+    pub(super) fn delete_timer(&mut self, id: i32) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         self.kernel.timers.remove_posix(self.kernel.task().process, id).map(|()| Action::Return(0))
     }
@@ -40,7 +40,6 @@ impl Syscall<'_> {
     /// null.
     pub(super) fn swap_setting(
         &mut self,
-        call: &Call,
         name: TimerName,
         flags: u64,
         new: u64,
@@ -48,13 +47,13 @@ impl Syscall<'_> {
     ) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         let layout = if let TimerName::Interval(_) = name { Layout::Timeval } else { Layout::Timespec };
-        let now = self.kernel.now();
-        let timer = self.timer_of(call, name)?;
+        let (now, tracee) = (self.kernel.now(), self.call.tracee);
+        let timer = self.timer_of(name)?;
         let now_ns = timer.read_clock(now);
         let previous = [layout.encode(timer.interval_ns()), layout.encode(timer.remaining(now_ns))];
         if new != 0 {
-            let interval_ns = layout.decode(call.tracee.read_words(new)?)?;
-            let value_ns = layout.decode(call.tracee.read_words(new + 16)?)?;
+            let interval_ns = layout.decode(tracee.read_words(new)?)?;
+            let value_ns = layout.decode(tracee.read_words(new + 16)?)?;
             let timer_clock = timer.clock();
             let due_ns = match timer_clock {
                 _ if flags & libc::TIMER_ABSTIME as u64 == 0 => now_ns + value_ns,
@@ -64,12 +63,12 @@ impl Syscall<'_> {
             if value_ns > 0 && timer_clock.is_none() {
                 self.kernel.note_cpu_timer();
             }
-            self.timer_of(call, name)?.set((value_ns > 0).then_some(due_ns), interval_ns);
+            self.timer_of(name)?.set((value_ns > 0).then_some(due_ns), interval_ns);
         }
-        call.tracee.write_words(old, previous.as_flattened()).map(|()| Action::Return(0))
+        self.call.tracee.write_words(old, previous.as_flattened()).map(|()| Action::Return(0))
     }
 
-    pub(super) fn alarm(&mut self, _: &Call, seconds: u32) -> Result<Action, Errno> {
+    pub(super) fn alarm(&mut self, seconds: u32) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         let now_ns = self.kernel.shared.clock.now();
         let seconds = u64::from(seconds);
@@ -79,13 +78,7 @@ impl Syscall<'_> {
         Ok(Action::Return(remaining as i64))
     }
 
-    pub(super) fn create_timer(
-        &mut self,
-        call: &Call,
-        clock: i32,
-        event: u64,
-        id_address: u64,
-    ) -> Result<Action, Errno> {
+    pub(super) fn create_timer(&mut self, clock: i32, event: u64, id_address: u64) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         self.kernel.shared.clock.read(clock)?;
         let clock = self.kernel.shared.clock.origin(clock).ok().map(|_| clock);
@@ -93,9 +86,9 @@ impl Syscall<'_> {
         let id = self.kernel.timers.free_id(process)?;
         let event = match event {
             0 => Some(Event { signal: libc::SIGALRM, thread: None, value: id as u64 }),
-            address => self.decode_event(call.tracee.read_words(address)?)?,
+            address => self.decode_event(self.call.tracee.read_words(address)?)?,
         };
-        call.tracee.write(id_address, &id.to_le_bytes())?;
+        self.call.tracee.write(id_address, &id.to_le_bytes())?;
         self.kernel.timers.add_posix(process, id, clock, event);
         Ok(Action::Return(0))
     }
@@ -116,22 +109,22 @@ impl Syscall<'_> {
         Ok(Some(Event { signal, thread, value }))
     }
 
-    pub(super) fn create_file_timer(&mut self, call: &Call, clock: i32) -> Result<Action, Errno> {
+    pub(super) fn create_file_timer(&mut self, clock: i32) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         self.kernel.shared.clock.origin(clock)?;
-        let number = self.kernel.interceptor.attempt(call, call.arguments())? as RawFd;
-        let file = Rc::new(self.descriptor(call, number)?);
+        let number = self.kernel.interceptor.attempt(self.call, self.call.arguments())? as RawFd;
+        let file = Rc::new(self.descriptor(number)?);
         self.kernel.timers.add_file(self.kernel.task().process, &file, clock);
-        self.kernel.descriptors.set(call.process, number, Some(File::Timer(file)));
+        self.kernel.descriptors.set(self.call.process, number, Some(File::Timer(file)));
         Ok(Action::Return(number.into()))
     }
 
-    fn timer_of(&mut self, call: &Call, name: TimerName) -> Result<&mut Timer, Errno> {
+    fn timer_of(&mut self, name: TimerName) -> Result<&mut Timer, Errno> {
         let process = self.kernel.task().process;
         match name {
             TimerName::Interval(which) => self.kernel.timers.alarm(process, which),
             TimerName::Posix(id) => self.kernel.timers.posix(process, id),
-            TimerName::File(fd) => match self.kernel.descriptors.emulated(call.process, fd) {
+            TimerName::File(fd) => match self.kernel.descriptors.emulated(self.call.process, fd) {
                 Some(File::Timer(file)) => self.kernel.timers.of_file(file).ok_or(Errno::INVAL),
                 _ => Err(Errno::INVAL),
             },

@@ -22,10 +22,10 @@ use crate::shared::clock::TICK_NS;
 use crate::sys::Descriptor;
 
 impl Syscall<'_> {
-    pub(super) fn read(&mut self, call: &Call) -> Result<Action, Errno> {
-        let transfer = &Transfer::of(call);
+    pub(super) fn read(&mut self) -> Result<Action, Errno> {
+        let transfer = &Transfer::of(self.call);
         assert!(!transfer.writes);
-        match self.kernel.descriptors.emulated(call.process, transfer.fd).cloned() {
+        match self.kernel.descriptors.emulated(self.call.process, transfer.fd).cloned() {
             Some(File::Socket(socket)) => {
                 return self.receive(transfer, socket, 0);
             }
@@ -36,12 +36,12 @@ impl Syscall<'_> {
             _ => {}
         }
         self.kernel.on_descriptor_use(transfer.fd, FileUse::Read)?;
-        if self.kernel.descriptors.is_untracked_file(call.process, transfer.fd) {
-            self.note_read(transfer, self.kernel.inode_at(call.tracee, transfer.fd));
+        if self.kernel.descriptors.is_untracked_file(self.call.process, transfer.fd) {
+            self.note_read(transfer, self.kernel.inode_at(self.call.tracee, transfer.fd));
             self.kernel.shared.charge_file_call();
             return Ok(Action::Pass);
         }
-        let (file, metadata) = self.file_of(call, transfer.fd)?;
+        let (file, metadata) = self.file_of(transfer.fd)?;
         let kind = metadata.file_type();
         let inode = self.kernel.inode_of(&file);
         if let Some(watcher) =
@@ -53,10 +53,10 @@ impl Syscall<'_> {
             self.note_read(transfer, inode);
             self.kernel.shared.charge_file_call();
             let is_random = kind.is_char_device() && RANDOM_DEVICES.contains(&metadata.rdev());
-            return if is_random { self.fill_randomly(call, &transfer.buffers()?) } else { Ok(Action::Pass) };
+            return if is_random { self.fill_randomly(&transfer.buffers()?) } else { Ok(Action::Pass) };
         }
         if !kind.is_fifo() {
-            self.update_unread_timer(call, transfer.fd);
+            self.update_unread_timer(transfer.fd);
         }
         let is_empty =
             matches!(transfer.data, Data::Buffer { length: 0, .. } | Data::Vector { count: 0, .. });
@@ -70,7 +70,7 @@ impl Syscall<'_> {
         } else {
             self.kernel.shared.clock.spend(TICK_NS);
         }
-        Ok(if blocks { call.wait(Until::Input(file), None) } else { Action::Pass })
+        Ok(if blocks { self.call.wait(Until::Input(file), None) } else { Action::Pass })
     }
 
     /// Every socket is emulated. In the kernel, the call could reach the machine through a placeholder.
@@ -86,30 +86,30 @@ impl Syscall<'_> {
         }
     }
 
-    pub(super) fn write(&mut self, call: &Call) -> Result<Action, Errno> {
-        let transfer = &Transfer::of(call);
+    pub(super) fn write(&mut self) -> Result<Action, Errno> {
+        let transfer = &Transfer::of(self.call);
         assert!(transfer.writes);
-        if let (libc::SYS_write, [2, _, length, ..]) = (call.number(), call.arguments())
+        if let (libc::SYS_write, [2, _, length, ..]) = (self.call.number(), self.call.arguments())
             && environment::is_java_notice(length, || transfer.gather(usize::MAX).ok())
         {
             return Ok(Action::Return(length as i64));
         }
-        if let Some(socket) = self.socket_of(call, transfer.fd) {
+        if let Some(socket) = self.socket_of(transfer.fd) {
             return self.send(transfer, socket, 0);
-        } else if let Some(channel) = self.channel_of(call, transfer.fd) {
+        } else if let Some(channel) = self.channel_of(transfer.fd) {
             return self.write_channel(transfer, channel, 0);
         } else if transfer.needs_socket {
             return self.reject_socket_call(transfer);
-        } else if let Some(end) = self.terminal_of(call, transfer.fd) {
+        } else if let Some(end) = self.terminal_of(transfer.fd) {
             return self.write_terminal(transfer, end);
         }
-        let (file, metadata) = self.file_of(call, transfer.fd)?;
+        let (file, metadata) = self.file_of(transfer.fd)?;
         if let Some(stream) =
             self.kernel.streams.output_stream(&metadata).filter(|_| transfer.offset.is_none())
         {
             return Ok(self.print(stream, transfer.gather(usize::MAX)?));
         } else if self.kernel.streams.is_report_file(&metadata) {
-            return Ok(self.report(call, transfer.gather(usize::MAX)?));
+            return Ok(self.report(transfer.gather(usize::MAX)?));
         }
         self.kernel.shared.clock.spend(TICK_NS);
         if metadata.is_file() { self.write_file(transfer, &file, &metadata) } else { Ok(Action::Pass) }
@@ -123,10 +123,10 @@ impl Syscall<'_> {
         }
     }
 
-    pub(super) fn report(&mut self, call: &Call, bytes: Vec<u8>) -> Action {
+    pub(super) fn report(&mut self, bytes: Vec<u8>) -> Action {
         let count = bytes.len();
         self.kernel.shared.charge_file_call();
-        self.kernel.streams.report(self.kernel.ids.shown(call.process), bytes);
+        self.kernel.streams.report(self.kernel.ids.shown(self.call.process), bytes);
         Action::Return(count as i64)
     }
 
@@ -142,33 +142,27 @@ impl Syscall<'_> {
     }
 
     /// Handles a call again once `file` has one of the events, or fails it if it may not wait.
-    pub(super) fn retry_when(
-        &mut self,
-        call: &Call,
-        file: File,
-        events: i16,
-        may_wait: bool,
-    ) -> Result<Action, Errno> {
+    pub(super) fn retry_when(&mut self, file: File, events: i16, may_wait: bool) -> Result<Action, Errno> {
         if !may_wait {
             return Err(Errno(libc::EAGAIN));
         }
         let side = if events == POLLOUT { Side::Writing } else { Side::Reading };
         let deadline_ns = match file {
-            File::Socket(socket) => return Ok(self.wait_on_socket(call, socket, events, 0)),
+            File::Socket(socket) => return Ok(self.wait_on_socket(socket, events, 0)),
             File::Channel(ref channel) => self.channel_deadline(channel, side),
             _ => None,
         };
-        Ok(call.wait(Until::Retry(Interest { file, events: events | POLLERR | POLLHUP }), deadline_ns))
+        Ok(self.call.wait(Until::Retry(Interest { file, events: events | POLLERR | POLLHUP }), deadline_ns))
     }
 
     /// Ends a wait during which descriptors were closed. In the kernel, a blocked call keeps its open file
     /// even if the descriptor is closed or reused. Passing the call to the kernel now would look up the
     /// descriptor again, and might find a different file.
-    pub(super) fn finish_transfer(&mut self, call: &Call, file: &Descriptor) -> Result<Action, Errno> {
-        let transfer = Transfer::of(call);
+    pub(super) fn finish_transfer(&mut self, file: &Descriptor) -> Result<Action, Errno> {
+        let transfer = Transfer::of(self.call);
         assert!(!transfer.writes && transfer.offset.is_none(), "only a plain read waits for input");
         let identity = |file: &Descriptor| file.metadata().map(|it| (it.dev(), it.ino())).ok();
-        if self.descriptor(call, transfer.fd).is_ok_and(|now| identity(&now) == identity(file)) {
+        if self.descriptor(transfer.fd).is_ok_and(|now| identity(&now) == identity(file)) {
             return Ok(Action::Pass);
         }
         let Data::Buffer { address: buffer, length: capacity } = transfer.data else {
@@ -176,7 +170,7 @@ impl Syscall<'_> {
         };
         let mut bytes = vec![0; (capacity as usize).min(INPUT_BYTES_MAX)];
         let count = (&*file.file).read(&mut bytes)?;
-        call.tracee.write(buffer, &bytes[..count])?;
+        self.call.tracee.write(buffer, &bytes[..count])?;
         Ok(Action::Return(count as i64))
     }
 }

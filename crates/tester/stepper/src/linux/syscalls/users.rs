@@ -23,43 +23,43 @@ impl Syscall<'_> {
         caller
     }
 
-    pub(super) fn show_real_id(&self, _: &Call, kind: IdKind) -> Action {
+    pub(super) fn show_real_id(&self, kind: IdKind) -> Action {
         self.kernel.shared.charge_file_call();
         Action::Return(self.own_ids(kind).real.into())
     }
 
-    pub(super) fn show_effective_id(&self, _: &Call, kind: IdKind) -> Action {
+    pub(super) fn show_effective_id(&self, kind: IdKind) -> Action {
         self.kernel.shared.charge_file_call();
         Action::Return(self.own_ids(kind).effective.into())
     }
 
     /// Stores the real, the effective and the saved id.
-    pub(super) fn show_ids(&self, call: &Call, kind: IdKind, addresses: [u64; 3]) -> Result<Action, Errno> {
+    pub(super) fn show_ids(&self, kind: IdKind, addresses: [u64; 3]) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         for (address, id) in addresses.into_iter().zip(self.own_ids(kind).three()) {
-            write_numbers(call, address, &[id])?;
+            write_numbers(self.call, address, &[id])?;
         }
         Ok(Action::Return(0))
     }
 
-    pub(super) fn show_groups(&self, call: &Call, capacity: i32, address: u64) -> Result<Action, Errno> {
+    pub(super) fn show_groups(&self, capacity: i32, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         let groups = &self.kernel.task().credentials().other_groups;
         match capacity {
             0 => {}
             _ if capacity < groups.len() as i32 => return Err(Errno::INVAL),
-            _ => write_numbers(call, address, groups)?,
+            _ => write_numbers(self.call, address, groups)?,
         }
         Ok(Action::Return(groups.len() as i64))
     }
 
-    pub(super) fn set_umask(&mut self, _: &Call, mask: u32) -> Action {
+    pub(super) fn set_umask(&mut self, mask: u32) -> Action {
         self.kernel.shared.charge_file_call();
         self.kernel.storage.set_umask(self.kernel.task().process, mask);
         Action::Pass
     }
 
-    pub(super) fn change_ids(&mut self, _: &Call, kind: IdKind, change: IdChange) -> Result<Action, Errno> {
+    pub(super) fn change_ids(&mut self, kind: IdKind, change: IdChange) -> Result<Action, Errno> {
         let Some(mut new) = self.begin_credentials() else { return Ok(Action::Pass) };
         let result = if let IdChange::ForFiles(_) = change { self.own_ids(kind).for_files } else { 0 };
         match kind {
@@ -70,14 +70,14 @@ impl Syscall<'_> {
         Ok(Action::Return(result.into()))
     }
 
-    pub(super) fn change_groups(&mut self, call: &Call, count: u32, address: u64) -> Result<Action, Errno> {
+    pub(super) fn change_groups(&mut self, count: u32, address: u64) -> Result<Action, Errno> {
         let Some(mut new) = self.begin_credentials() else { return Ok(Action::Pass) };
         if !new.may(SETGID) {
             return Err(Errno::PERM);
         } else if count > GROUPS_MAX {
             return Err(Errno::INVAL);
         }
-        let mut groups = read_numbers(call, address, count as usize)?;
+        let mut groups = read_numbers(self.call, address, count as usize)?;
         if groups.contains(&u32::MAX) {
             return Err(Errno::INVAL);
         }
@@ -97,37 +97,32 @@ impl Syscall<'_> {
     }
 
     /// Handles `capget`. Its data has the lower halves of the three sets, and then the upper.
-    pub(super) fn show_capabilities(&mut self, call: &Call, header: u64, data: u64) -> Result<Action, Errno> {
+    pub(super) fn show_capabilities(&mut self, header: u64, data: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         if !self.kernel.has_root() {
-            return self.pass_capabilities(call, header);
+            return self.pass_capabilities(header);
         }
-        let count = count_halves(call, header)?;
+        let count = count_halves(self.call, header)?;
         // Without data, the call only probes the version.
         if data == 0 {
             return Ok(Action::Return(0));
         }
-        let (count, id) = (count.ok_or(Errno::INVAL)?, self.thread_in_header(call, header)?);
+        let (count, id) = (count.ok_or(Errno::INVAL)?, self.thread_in_header(header)?);
         let missing = if id < 0 { Errno::INVAL } else { Errno(libc::ESRCH) };
         let target = self.kernel.tasks.values().find(|task| task.id == id).ok_or(missing)?.credentials();
         let sets = [target.effective, target.permitted, target.inheritable];
         let halves = [0, 32].map(|shift| sets.map(|set| (set >> shift) as u32));
-        write_numbers(call, data, &halves.as_flattened()[..count]).map(|()| Action::Return(0))
+        write_numbers(self.call, data, &halves.as_flattened()[..count]).map(|()| Action::Return(0))
     }
 
     /// Handles `capset`, whose data is like that of `capget`.
-    pub(super) fn change_capabilities(
-        &mut self,
-        call: &Call,
-        header: u64,
-        data: u64,
-    ) -> Result<Action, Errno> {
-        let Some(mut new) = self.begin_credentials() else { return self.pass_capabilities(call, header) };
-        let count = count_halves(call, header)?.ok_or(Errno::INVAL)?;
-        if self.thread_in_header(call, header)? != self.kernel.task().id {
+    pub(super) fn change_capabilities(&mut self, header: u64, data: u64) -> Result<Action, Errno> {
+        let Some(mut new) = self.begin_credentials() else { return self.pass_capabilities(header) };
+        let count = count_halves(self.call, header)?.ok_or(Errno::INVAL)?;
+        if self.thread_in_header(header)? != self.kernel.task().id {
             return Err(Errno::PERM);
         }
-        let halves = read_numbers(call, data, count)?;
+        let halves = read_numbers(self.call, data, count)?;
         let half = |index: usize| halves.get(index).map_or(0, |&it| u64::from(it));
         new.set_capabilities([0, 1, 2].map(|index| half(index) | half(index + 3) << 32))?;
         self.kernel.commit_credentials(new);
@@ -153,8 +148,8 @@ impl Syscall<'_> {
         }
     }
 
-    fn thread_in_header(&self, call: &Call, header: u64) -> Result<i32, Errno> {
-        Ok(match call.tracee.read_u32(header + 4)? as i32 {
+    fn thread_in_header(&self, header: u64) -> Result<i32, Errno> {
+        Ok(match self.call.tracee.read_u32(header + 4)? as i32 {
             0 => self.kernel.task().id,
             id => id,
         })

@@ -4,7 +4,6 @@ use std::os::fd::{AsRawFd as _, RawFd};
 
 use libc::{MSG_CMSG_CLOEXEC, SCM_CREDENTIALS, SCM_RIGHTS, SOCK_STREAM, SOL_SOCKET, c_int};
 
-use super::Call;
 use crate::Notice;
 use crate::capabilities::{SETGID, SETUID, SYS_ADMIN};
 use crate::channels::envelopes::Envelope;
@@ -46,7 +45,7 @@ impl Syscall<'_> {
         if socket.table().socket(socket.id).sends_datagrams() {
             self.bind_for_credentials(socket)?;
         }
-        let to = message.destination(transfer)?.map(|given| self.name_at(transfer.call, socket, &given));
+        let to = message.destination(transfer)?.map(|given| self.name_at(socket, &given));
         let name = to
             .as_ref()
             .and_then(|it| it.as_ref().ok())
@@ -55,11 +54,7 @@ impl Syscall<'_> {
             let own = self.kernel.task().credentials();
             credentials = Some([self.kernel.task().process as u32, own.user.real, own.group.real]);
         }
-        let parcels = if is_first_part && !numbers.is_empty() {
-            self.pack(transfer.call, &numbers)?
-        } else {
-            Vec::new()
-        };
+        let parcels = if is_first_part && !numbers.is_empty() { self.pack(&numbers)? } else { Vec::new() };
         let sent_ns = self.kernel.shared.clock.epoch_ns.get().saturating_add(self.kernel.shared.clock.now());
         Ok(Envelope { to, parcels, credentials, sent_ns })
     }
@@ -123,7 +118,7 @@ impl Syscall<'_> {
         }
     }
 
-    fn pack(&mut self, call: &Call, numbers: &[c_int]) -> Result<Vec<Id>, Errno> {
+    fn pack(&mut self, numbers: &[c_int]) -> Result<Vec<Id>, Errno> {
         if numbers.len() > RIGHTS_MAX {
             return Err(Errno::INVAL);
         }
@@ -131,8 +126,8 @@ impl Syscall<'_> {
         let mut files = Vec::new();
         for &number in numbers {
             // A descriptor in flight could not be replaced.
-            self.kernel.unshare(call, number)?;
-            files.push((self.descriptor(call, number)?, self.file(call, number)?));
+            self.kernel.unshare(self.call, number)?;
+            files.push((self.descriptor(number)?, self.file(number)?));
         }
         let parcels = files.into_iter().map(|(real, file)| {
             let contents = match &file {
@@ -152,7 +147,6 @@ impl Syscall<'_> {
 
     /// Gives the caller a descriptor. If that fails, the message counts as truncated.
     fn unpack(&mut self, transfer: &Transfer<'_>, id: Id) -> Option<c_int> {
-        let call = transfer.call;
         let parcel = self.kernel.net.channels().parcel(id).expect("its message is being read").clone();
         let file = match (parcel.contents, self.kernel.descriptors.in_flight(id)) {
             (Contents::Kernel, _) => None,
@@ -163,32 +157,31 @@ impl Syscall<'_> {
                 return None;
             }
         };
-        let given = self.give_lowest(call, parcel.real.file.as_raw_fd(), transfer.has_flag(MSG_CMSG_CLOEXEC));
+        let given = self.give_lowest(parcel.real.file.as_raw_fd(), transfer.has_flag(MSG_CMSG_CLOEXEC));
         let number =
             given.inspect_err(|error| log::debug!("stepper: descriptor not received: {error}")).ok()?;
         if matches!(file, Some(File::Terminal(_))) {
-            self.kernel.load(call).ok()?;
-            self.stop_at_ioctl(call).ok()?;
+            self.kernel.load(self.call).ok()?;
+            self.stop_at_ioctl().ok()?;
         }
-        self.kernel.descriptors.set(call.process, number, file);
+        self.kernel.descriptors.set(self.call.process, number, file);
         Some(number)
     }
 
     /// The socket through which a process gets a file has occupied its lowest free number.
     pub(in crate::linux::syscalls) fn give_lowest(
         &mut self,
-        call: &Call,
         file: RawFd,
         closes_on_exec: bool,
     ) -> Result<c_int, TraceError> {
         let limit = self.kernel.process().limits.get(libc::RLIMIT_NOFILE)?;
-        self.kernel.set_real_limit(call.process, libc::RLIMIT_NOFILE, [u64::MAX; 2])?;
-        let given = self.kernel.give_files(call.tracee, &[file], STATE);
-        self.kernel.set_real_limit(call.process, libc::RLIMIT_NOFILE, limit)?;
+        self.kernel.set_real_limit(self.call.process, libc::RLIMIT_NOFILE, [u64::MAX; 2])?;
+        let given = self.kernel.give_files(self.call.tracee, &[file], STATE);
+        self.kernel.set_real_limit(self.call.process, libc::RLIMIT_NOFILE, limit)?;
         let given = given?[0];
         let command = if closes_on_exec { libc::F_DUPFD_CLOEXEC } else { libc::F_DUPFD };
-        let number = self.kernel.inject(call.tracee, libc::SYS_fcntl, &[given, command as u64]);
-        self.kernel.inject(call.tracee, libc::SYS_close, &[given])?;
+        let number = self.kernel.inject(self.call.tracee, libc::SYS_fcntl, &[given, command as u64]);
+        self.kernel.inject(self.call.tracee, libc::SYS_close, &[given])?;
         Ok(number? as c_int)
     }
 }

@@ -26,17 +26,16 @@ use crate::shared::clock::TICK_NS;
 use crate::sys::Descriptor;
 
 impl Syscall<'_> {
-    pub(in crate::linux::syscalls) fn create_unix_socket(&mut self, call: &Call, kind: c_int) -> Action {
-        if let Some(number @ 0..) = self.kernel.complete(call) {
+    pub(in crate::linux::syscalls) fn create_unix_socket(&mut self, kind: c_int) -> Action {
+        if let Some(number @ 0..) = self.kernel.complete(self.call) {
             let id = self.kernel.net.channels().create_socket(kind & !FLAGS);
-            self.install(call, number as c_int, id, kind);
+            self.install(number as c_int, id, kind);
         }
         Action::Resume
     }
 
     pub(in crate::linux::syscalls) fn create_socket_pair(
         &mut self,
-        call: &Call,
         family: c_int,
         kind: c_int,
         address: u64,
@@ -44,28 +43,30 @@ impl Syscall<'_> {
         self.kernel.shared.charge_file_call();
         if family != AF_UNIX {
             return Err(Errno::OPNOTSUPP);
-        } else if let Some(numbers) = self.complete_pair(call, address)? {
+        } else if let Some(numbers) = self.complete_pair(address)? {
             let [one, other] = self.kernel.net.channels().create_pair(kind & !FLAGS, &self.identity());
-            self.install(call, numbers[0], one, kind);
-            self.install(call, numbers[1], other, kind);
+            self.install(numbers[0], one, kind);
+            self.install(numbers[1], other, kind);
         }
         Ok(Action::Resume)
     }
 
     pub(in crate::linux::syscalls) fn control_unix_socket(
         &mut self,
-        call: &Call,
         fd: c_int,
         operation: SocketOperation,
     ) -> Result<Action, Errno> {
-        let socket = self.unix_socket_of(call, fd)?;
+        let socket = self.unix_socket_of(fd)?;
         let id = socket.id;
         let store = |path: &[u8]| {
-            AddressBuffer::of(call)?.pop().ok_or(Errno::FAULT)?.store(call.tracee, &Address::unix(path))
+            AddressBuffer::of(self.call)?
+                .pop()
+                .ok_or(Errno::FAULT)?
+                .store(self.call.tracee, &Address::unix(path))
         };
         match operation {
-            SocketOperation::Connect => return self.connect_unix(call, socket),
-            SocketOperation::Bind => self.bind_unix(call, &socket)?,
+            SocketOperation::Connect => return self.connect_unix(socket),
+            SocketOperation::Bind => self.bind_unix(&socket)?,
             SocketOperation::Listen(backlog) => socket.table().listen(id, backlog, self.identity())?,
             SocketOperation::ShowName => store(&socket.table().socket(id).address)?,
             SocketOperation::ShowPeer => store(socket.table().peer_address(id)?)?,
@@ -77,23 +78,15 @@ impl Syscall<'_> {
         Ok(Action::Return(0))
     }
 
-    pub(in crate::linux::syscalls) fn unix_socket_of(
-        &self,
-        call: &Call,
-        fd: c_int,
-    ) -> Result<Rc<Channel>, Errno> {
-        self.channel_of(call, fd)
+    pub(in crate::linux::syscalls) fn unix_socket_of(&self, fd: c_int) -> Result<Rc<Channel>, Errno> {
+        self.channel_of(fd)
             .filter(|it| matches!(it.kind, Kind::Socket(_)))
-            .ok_or_else(|| not_a_socket(call, fd))
+            .ok_or_else(|| not_a_socket(self.call, fd))
     }
 
-    pub(in crate::linux::syscalls) fn accept_unix(
-        &mut self,
-        call: &Call,
-        listener: Rc<Channel>,
-    ) -> Result<Action, Errno> {
+    pub(in crate::linux::syscalls) fn accept_unix(&mut self, listener: Rc<Channel>) -> Result<Action, Errno> {
         assert!(matches!(listener.kind, Kind::Socket(_)));
-        let flags = accept_flags(call);
+        let flags = accept_flags(self.call);
         let checked = if flags & !FLAGS == 0 {
             listener.table().check_acceptance(listener.id)
         } else {
@@ -101,24 +94,24 @@ impl Syscall<'_> {
         };
         if checked == Err(Errno::AGAIN) && !listener.mode().is_nonblocking {
             self.kernel.shared.clock.spend(TICK_NS);
-            return Ok(self.wait_on_channel(call, listener, Side::Reading, 0));
+            return Ok(self.wait_on_channel(listener, Side::Reading, 0));
         }
         checked.inspect_err(|_| self.kernel.shared.charge_poll())?;
         self.kernel.shared.charge_work();
-        let buffer = AddressBuffer::of(call)?.pop();
+        let buffer = AddressBuffer::of(self.call)?.pop();
         // Without a free descriptor, the connection stays in the queue.
-        let Some(number) = self.open_placeholder(call, flags) else { return Ok(Action::Resume) };
+        let Some(number) = self.open_placeholder(flags) else { return Ok(Action::Resume) };
         let id = listener.table().accept(listener.id);
-        self.install(call, number, id, flags);
+        self.install(number, id, flags);
         if let Some(buffer) = buffer {
-            buffer.store(call.tracee, &Address::unix(listener.table().peer_address(id)?))?;
+            buffer.store(self.call.tracee, &Address::unix(listener.table().peer_address(id)?))?;
         }
         Ok(Action::Resume)
     }
 
-    pub(super) fn connect_unix(&mut self, call: &Call, socket: Rc<Channel>) -> Result<Action, Errno> {
+    pub(super) fn connect_unix(&mut self, socket: Rc<Channel>) -> Result<Action, Errno> {
         assert!(matches!(socket.kind, Kind::Socket(_)));
-        let given = given_address(call)?;
+        let given = given_address(self.call)?;
         if given.family() == Some(libc::AF_UNSPEC) && socket.kind == Kind::Socket(libc::SOCK_DGRAM) {
             socket.table().disconnect(socket.id);
             return Ok(Action::Return(0));
@@ -131,10 +124,10 @@ impl Syscall<'_> {
             self.kernel.bridges.connect(&mut socket.table(), socket.id, &path, &identity)?;
             return Ok(Action::Return(0));
         }
-        let name = self.name_at(call, &socket, &given)?;
+        let name = self.name_at(&socket, &given)?;
         let result = socket.table().connect(socket.id, &name, self.identity());
         if result == Err(Errno::AGAIN) && !socket.mode().is_nonblocking {
-            return Ok(self.wait_on_channel(call, socket, Side::Writing, 0));
+            return Ok(self.wait_on_channel(socket, Side::Writing, 0));
         }
         result.map(|()| Action::Return(0))
     }
@@ -149,7 +142,7 @@ impl Syscall<'_> {
     }
 
     /// Resolves a destination.
-    pub(super) fn name_at(&mut self, call: &Call, socket: &Channel, given: &Address) -> Result<Name, Errno> {
+    pub(super) fn name_at(&mut self, socket: &Channel, given: &Address) -> Result<Name, Errno> {
         let path = path_in(given)?;
         if path[0] == 0 {
             return Ok(self.abstract_name(socket, path));
@@ -160,7 +153,7 @@ impl Syscall<'_> {
         }
         self.kernel.prepare_files();
         let file = self.kernel.interceptor.locate(
-            call,
+            self.call,
             AT_FDCWD,
             path,
             Last::Follow,
@@ -192,8 +185,8 @@ impl Syscall<'_> {
         Some(path)
     }
 
-    fn bind_unix(&mut self, call: &Call, socket: &Channel) -> Result<(), Errno> {
-        let given = given_address(call)?;
+    fn bind_unix(&mut self, socket: &Channel) -> Result<(), Errno> {
+        let given = given_address(self.call)?;
         if given.path() == Some(&[]) {
             return socket.table().autobind(socket.id, self.kernel.net.program);
         }
@@ -203,8 +196,13 @@ impl Syscall<'_> {
             return socket.table().bind(socket.id, name, path);
         }
         let bind = |name| socket.table().bind(socket.id, name, &[path, b"\0"].concat());
-        let file =
-            self.kernel.interceptor.locate(call, AT_FDCWD, path, Last::Name, &self.kernel.process_view())?;
+        let file = self.kernel.interceptor.locate(
+            self.call,
+            AT_FDCWD,
+            path,
+            Last::Name,
+            &self.kernel.process_view(),
+        )?;
         if let Some(entry) = &file.entry {
             return self.kernel.storage.files.table().create_socket(
                 &self.kernel.interceptor.caller,
@@ -218,9 +216,9 @@ impl Syscall<'_> {
         }
         self.kernel.on_file_change(&file.real)?;
         // Binding the placeholder creates the file with the program's rights, and keeps its inode in use.
-        self.kernel.interceptor.enter(call, &self.kernel.ids);
-        let result = self.kernel.complete(call).ok_or(Errno(libc::ESRCH))?;
-        self.kernel.interceptor.finish(call.tracee);
+        self.kernel.interceptor.enter(self.call, &self.kernel.ids);
+        let result = self.kernel.complete(self.call).ok_or(Errno(libc::ESRCH))?;
+        self.kernel.interceptor.finish(self.call.tracee);
         if result != 0 {
             return Err(Errno(-result as c_int));
         }
@@ -231,13 +229,12 @@ impl Syscall<'_> {
 
     pub(in crate::linux::syscalls) fn set_unix_option(
         &mut self,
-        call: &Call,
         socket: &Channel,
         (level, name): (c_int, c_int),
         address: u64,
         length: u32,
     ) -> Result<(), Errno> {
-        let value = call.tracee.read(address, length.min(OPTION_BYTES_MAX) as usize)?;
+        let value = self.call.tracee.read(address, length.min(OPTION_BYTES_MAX) as usize)?;
         if level == SOL_SOCKET && FILTERS.contains(&name) {
             return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
         } else if self.kernel.has_root() && PRIVILEGED.contains(&(level, name)) {

@@ -44,7 +44,7 @@ impl Syscall<'_> {
         }
         match result {
             Ok(()) => Ok(Action::Return(done as i64)),
-            Err(_) if waits => Ok(self.wait_on_channel(transfer.call, channel, Side::Reading, done)),
+            Err(_) if waits => Ok(self.wait_on_channel(channel, Side::Reading, done)),
             Err(_) if done > 0 => end_early(transfer, done),
             Err(errno) => Err(errno),
         }
@@ -75,7 +75,7 @@ impl Syscall<'_> {
         }
         match result {
             Err(Errno::AGAIN) if may_wait(transfer, &channel) => {
-                Ok(self.wait_on_channel(transfer.call, channel, Side::Writing, done))
+                Ok(self.wait_on_channel(channel, Side::Writing, done))
             }
             Err(_) if done > 0 => Ok(Action::Return(done as i64)),
             result => result,

@@ -115,7 +115,7 @@ $(python-tests) $(addprefix python/,$(sweep-files)): python/%: $(build)
 python/ports: $(build)
 	$(with-ovid)
 	python3 tests/python/run.py $(port-files)
-python/test_docs python/test_cycles: private inputs = .
+python/test_docs python/test_cycles python/test_layers: private inputs = .
 python/client: $(build)
 	$(with-ovid)
 	cd clients/python && PYTHONPATH=src ../../$(python) -m unittest discover -v -s tests

@@ -1,4 +1,4 @@
-//! Compiles `src/guest.rs`, the code that runs inside a stepped program, into a flat image.
+//! Compiles `src/guest.rs`, the code that runs inside a stepped program, into a flat binary.
 
 use std::path::PathBuf;
 use std::process::Command;

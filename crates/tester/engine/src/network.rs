@@ -33,7 +33,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_stepper::agents::AGENT_PORT;
+use ovid_stepper::debuggers::DEBUGGER_PORT;
 use ovid_stepper::net::{Protocol, SocketId, State};
 use serde_json::json;
 
@@ -303,7 +303,7 @@ impl Network {
         let is_open = |socket: &&Socket| {
             let host = &self.hosts[&socket.host];
             (socket.state == State::Listen || socket.is_port_chosen)
-                && !(socket.local.port() == AGENT_PORT && host.private_ports.contains(&AGENT_PORT))
+                && !(socket.local.port() == DEBUGGER_PORT && host.private_ports.contains(&DEBUGGER_PORT))
                 && host
                     .address
                     .is_none_or(|own| socket.covers(own.into()) || host.has_address(socket.local.ip()))

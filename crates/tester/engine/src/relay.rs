@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ovid_stepper::agents::{AGENT_PORT, Agent, Client, Loaded, Next, Threads};
+use ovid_stepper::debuggers::{Client, DEBUGGER_PORT, EmbeddedDebugger, Loaded, Next, Threads};
 use ovid_stepper::net::{self, Network as _, Setting, SocketId};
 use ovid_stepper::{DebugPort, wait_for_input};
 
@@ -30,7 +30,7 @@ pub(crate) struct Relay {
     /// The host, for messages.
     pub(crate) name: String,
     /// The latest agent, and why one could not be loaded.
-    pub(crate) agent: Option<Agent>,
+    pub(crate) agent: Option<EmbeddedDebugger>,
     pub(crate) failure: Option<String>,
     pub(crate) was_used: bool,
 }
@@ -109,7 +109,7 @@ impl Relay {
     }
 
     fn exchange(&mut self, loaded: &Loaded, threads: Threads) -> Next {
-        self.agent = Some(loaded.agent);
+        self.agent = Some(loaded.debugger);
         if self.connection.as_ref().is_none_or(|it| it.loaded.number != loaded.number) {
             self.disconnect();
             self.connection = Connection::open(&self.interface, loaded);
@@ -183,15 +183,15 @@ impl Client for SharedRelay {
 
 impl Connection {
     fn open(interface: &Interface, loaded: &Loaded) -> Option<Self> {
-        if !interface.has_listener(AGENT_PORT) {
+        if !interface.has_listener(DEBUGGER_PORT) {
             return None;
         }
-        let socket = interface.connect_locally(AGENT_PORT)?;
+        let socket = interface.connect_locally(DEBUGGER_PORT)?;
         interface.set(socket, Setting::LingerSeconds(Some(0)));
         let mut wire = Wire::default();
-        let protocol = match loaded.agent {
-            Agent::Jdwp => Protocol::Jdwp(Jdwp::new(&mut wire)),
-            Agent::Debugpy | Agent::Pdb => Protocol::Dap(Dap::default()),
+        let protocol = match loaded.debugger {
+            EmbeddedDebugger::Jdwp => Protocol::Jdwp(Jdwp::new(&mut wire)),
+            EmbeddedDebugger::Debugpy | EmbeddedDebugger::Pdb => Protocol::Dap(Dap::default()),
         };
         Some(Self { loaded: loaded.clone(), socket, protocol, wire })
     }
@@ -265,7 +265,7 @@ impl Person {
             }
         }
         let (address, port) = (Ipv4Addr::LOCALHOST, self.listener.address().port());
-        let how = if loaded.agent == Agent::Jdwp {
+        let how = if loaded.debugger == EmbeddedDebugger::Jdwp {
             let sources = self.sources.as_ref().unwrap_or(&loaded.folder).display().to_string();
             let sources = sources.replace('\'', r"'\''");
             format!(

@@ -55,17 +55,17 @@ impl Stepper {
     }
 
     /// Cannot be called.
-    pub fn set_terminal(&mut self, _: std::rc::Rc<dyn crate::agents::Terminal>) {
+    pub fn set_terminal(&mut self, _: std::rc::Rc<dyn crate::debuggers::Terminal>) {
         match self.0 {}
     }
 
     /// Cannot be called.
-    pub fn set_client(&mut self, _: std::rc::Rc<dyn crate::agents::Client>) {
+    pub fn set_client(&mut self, _: std::rc::Rc<dyn crate::debuggers::Client>) {
         match self.0 {}
     }
 
     /// Cannot be called.
-    pub fn load_agent(&mut self, _: &[crate::agents::Agent]) {
+    pub fn embed_debugger(&mut self, _: &[crate::debuggers::EmbeddedDebugger]) {
         match self.0 {}
     }
 
@@ -75,7 +75,7 @@ impl Stepper {
     }
 
     /// Cannot be called.
-    pub fn has_agent(&self) -> bool {
+    pub fn has_embedded_debugger(&self) -> bool {
         match self.0 {}
     }
 

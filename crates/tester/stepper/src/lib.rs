@@ -23,7 +23,6 @@
     allow(clippy::large_types_passed_by_value, reason = "the registers exceed the limit by 16 bytes there")
 )]
 
-pub mod agents;
 mod backtrace;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod capabilities;
@@ -32,6 +31,7 @@ mod channels;
 mod command;
 mod coverage;
 mod debug_port;
+pub mod debuggers;
 mod errno;
 mod file_attributes;
 #[cfg_attr(
@@ -447,7 +447,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// Python has not stopped at this place, because it has no [`agents::Terminal`].
+    /// Python has not stopped at this place, because it has no [`debuggers::Terminal`].
     pub fn of_breakpoint(place: &str) -> Self {
         Self::Ignored(format!("{BREAKPOINT} at {place} without a terminal"))
     }

@@ -9,8 +9,8 @@
 //! [`spinning`], or by a patch to one of its [`loops`]. A [`slow_start`] holds it before it opens a port.
 //!
 //! These report events to the [`observers`], and know none of them: [`preemption`] holds threads between
-//! their calls, at [`places`] in their code, [`agents`] and [`gdb`] serve debuggers, and [`call_log`] lists
-//! the calls. [`backtraces`] reads stacks between two steps.
+//! their calls, at [`places`] in their code, [`debuggers`] and [`gdb`] serve debuggers, and [`call_log`]
+//! lists the calls. [`backtraces`] reads stacks between two steps.
 //!
 //! A stop costs two context switches, so on x86-64 the most frequent calls are patched, and go to a guest
 //! inside the process instead. It works on the same [`area`] of memory as the scheduler.

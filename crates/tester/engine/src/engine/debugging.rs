@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use ovid_agent::sorted::SortedMap;
-use ovid_stepper::agents::{AGENT_PORT, Agent, Terminal};
+use ovid_stepper::debuggers::{DEBUGGER_PORT, EmbeddedDebugger, Terminal};
 use ovid_stepper::{Program, Stepper};
 
 use super::Engine;
@@ -87,7 +87,7 @@ impl Engine {
             return Err(why.clone());
         }
         let process = self.running.get(&host);
-        let has_agent = process.is_some_and(|it| it.stepper.has_agent());
+        let has_agent = process.is_some_and(|it| it.stepper.has_embedded_debugger());
         if attach.debugger.or(target.debugger) == Some(Debugger::Pdb) {
             let why = "pdb cannot attach to a running server. Call breakpoint() in its code, or use debugpy";
             return if process.is_some_and(|it| it.steps > 0) { Err(why.to_owned()) } else { Ok(()) };
@@ -114,7 +114,9 @@ impl Engine {
             return Debugging { was_used: has_prompted, ..Debugging::default() };
         };
         let relay = target.relay.0.borrow();
-        let agent = relay.agent.map(|it| if it == Agent::Jdwp { Debugger::Jdb } else { Debugger::Debugpy });
+        let agent = relay
+            .agent
+            .map(|it| if it == EmbeddedDebugger::Jdwp { Debugger::Jdb } else { Debugger::Debugpy });
         Debugging {
             agent,
             was_used: has_prompted || relay.was_used || target.gdb.was_used(),
@@ -139,7 +141,7 @@ impl Engine {
         let is_target = self.debuggers.target_at(host).is_some();
         if is_target {
             self.network().add_host(host, None);
-            self.network().hide_port(host, AGENT_PORT);
+            self.network().hide_port(host, DEBUGGER_PORT);
         }
         is_target
     }
@@ -183,12 +185,12 @@ impl Debuggers {
         if let Some(target) = self.target_at(host) {
             target.relay.0.borrow_mut().name.clone_from(&name);
             stepper.set_client(target.relay.clone());
-            stepper.load_agent(match target.debugger {
-                None => &[Agent::Debugpy, Agent::Jdwp],
+            stepper.embed_debugger(match target.debugger {
+                None => &[EmbeddedDebugger::Debugpy, EmbeddedDebugger::Jdwp],
                 Some(Debugger::Gdb) => &[],
-                Some(Debugger::Pdb) => &[Agent::Pdb],
-                Some(Debugger::Debugpy) => &[Agent::Debugpy],
-                Some(Debugger::Jdb) => &[Agent::Jdwp],
+                Some(Debugger::Pdb) => &[EmbeddedDebugger::Pdb],
+                Some(Debugger::Debugpy) => &[EmbeddedDebugger::Debugpy],
+                Some(Debugger::Jdb) => &[EmbeddedDebugger::Jdwp],
             });
         }
         self.hosts.insert(host, (name, Arc::clone(&program.cancel)));

@@ -18,7 +18,7 @@ impl Offer {
 
     /// Begins to record the host's program, and serves GDB if it is waiting.
     pub(super) fn serve(&mut self, stepper: &mut Stepper) {
-        if stepper.has_agent() && !self.was_used() {
+        if stepper.has_embedded_debugger() && !self.was_used() {
             *self = Self::Withdrawn;
         }
         if let Ok(Some(gdb)) = self.open() {

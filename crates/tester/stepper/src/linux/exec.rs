@@ -23,7 +23,7 @@ use crate::shared::BASE;
 
 impl Stepper {
     /// Prepares a process that is stopped at the end of `execve`, before its first instruction.
-    pub(crate) fn prepare_image(&mut self, tracee: Tracee) {
+    pub(crate) fn prepare_program(&mut self, tracee: Tracee) {
         match self.prepare_memory(tracee) {
             Err(TraceError::Died)
                 if self.kernel.has_root() && !self.kernel.tasks.contains_key(&self.kernel.current) =>
@@ -40,7 +40,7 @@ impl Stepper {
             process.language = language;
         }
         self.kernel.shared.slot(self.kernel.current).is_interpreted.set(language.is_interpreted());
-        self.on_image_prepared();
+        self.on_memory_prepared();
     }
 
     fn shown_executable(&mut self, tracee: Tracee) -> PathBuf {

@@ -1,12 +1,12 @@
 //! The only interface between the emulated kernel and the parts that watch or steer a run: the holds of
-//! [`preemption`](super::races::preemption), the [`Probes`] of coverage, the debuggers' [`agents`],
+//! [`preemption`](super::races::preemption), the [`Probes`] of coverage, the embedded [`debuggers`],
 //! [`gdb`](super::debug::gdb) and the [`call_log`](super::debug::call_log).
 //!
 //! The scheduler, the tracing loop and the handlers report [`events`], and ask [`Observers`] the questions in
 //! this file. They name no observer. The caller's [`controls`] also arrive here.
 //!
-//! Holds, agents and the log never see the [`Stepper`]. They get a [`ThreadTable`], and return what they need
-//! from the scheduler as a value. GDB is the exception, because it also takes and replays steps.
+//! Holds, debuggers and the log never see the [`Stepper`]. They get a [`ThreadTable`], and return what they
+//! need from the scheduler as a value. GDB is the exception, because it also takes and replays steps.
 //!
 //! **Invariant.** An observer that is not in use takes no virtual time and draws no random number.
 
@@ -15,7 +15,7 @@ mod events;
 mod kernel_events;
 
 use super::debug::call_log::CallLog;
-use super::debug::debuggers::{self, Agents};
+use super::debug::debuggers::{self, Debuggers};
 use super::debug::gdb::Debugging;
 use super::kernel::threads::ThreadTable;
 use super::races::places::Probes;
@@ -27,7 +27,7 @@ use crate::{Program, Step};
 pub(super) struct Observers {
     holds: Holds,
     probes: Probes,
-    agents: Agents,
+    debuggers: Debuggers,
     /// `None` unless `Program::logs_calls` is set.
     call_log: Option<CallLog>,
     /// Only [`gdb`](super::debug::gdb) can see inside.
@@ -39,7 +39,7 @@ impl Observers {
         Self {
             holds: Holds::new(!program.seed),
             probes: Probes::default(),
-            agents: Agents::default(),
+            debuggers: Debuggers::default(),
             call_log: program.logs_calls.then(CallLog::default),
             debugging: Debugging::default(),
         }
@@ -50,7 +50,7 @@ impl Observers {
         Self {
             holds: self.holds.clone(),
             probes: self.probes.clone(),
-            agents: self.agents.duplicate(),
+            debuggers: self.debuggers.duplicate(),
             call_log: self.call_log.clone(),
             debugging: Debugging::default(),
         }
@@ -69,7 +69,7 @@ impl Observers {
 
     /// When the next thread is due.
     pub(super) fn next_due(&self, threads: ThreadTable<'_>) -> u64 {
-        if self.agents.is_steady() { self.agents.next_due(threads) } else { threads.shared.next_due() }
+        if self.debuggers.is_steady() { self.debuggers.next_due(threads) } else { threads.shared.next_due() }
     }
 
     /// Whether the guest must leave each choice of a thread to the stepper.
@@ -82,7 +82,7 @@ impl Observers {
         self.call_log.is_some()
             || self.debugging.is_tapped()
             || self.holds.may_hold_at_unlock(threads)
-            || self.agents.is_steady()
+            || self.debuggers.is_steady()
     }
 
     /// Whether the results of the calls that the kernel runs are wanted.
@@ -103,13 +103,13 @@ impl Observers {
     /// Whether the running thread makes a call only for a debugger, so that it must not change the schedule.
     pub(super) fn own_call(&self, threads: ThreadTable<'_>, call: &Call) -> bool {
         let is_on_file = matches!(call.number(), libc::SYS_openat | libc::SYS_close);
-        debuggers::is_request(call) || is_on_file && self.agents.is_importing_pdb(threads)
+        debuggers::is_request(call) || is_on_file && self.debuggers.is_importing_pdb(threads)
     }
 
     /// Holds would disturb the steady schedule.
-    fn review_agents(&mut self, threads: ThreadTable<'_>, entropy: &mut Random) {
-        self.agents.review(threads, entropy);
-        self.holds.set_suspended(self.agents.is_steady());
+    fn review_debuggers(&mut self, threads: ThreadTable<'_>, entropy: &mut Random) {
+        self.debuggers.review(threads, entropy);
+        self.holds.set_suspended(self.debuggers.is_steady());
     }
 
     /// The code under the breakpoints for holds, by process.

@@ -76,8 +76,8 @@ impl Stepper {
         let interceptor = self.kernel.interceptor.duplicate(files.clone())?;
         let shared = Area::new()?;
         sparse::copy(&self.kernel.shared.file, &shared.file, STATE - BASE..area::BYTES)?;
-        let stack = Rc::new(self.kernel.net.duplicate(network, files.clone(), shared.clone()));
-        let mut copier = Copier::new(purpose, [self.kernel.storage.files.clone(), files], stack, shared);
+        let net = Rc::new(self.kernel.net.duplicate(network, files.clone(), shared.clone()));
+        let mut copier = Copier::new(purpose, [self.kernel.storage.files.clone(), files], net, shared);
         copier.tracees.clone_from(&forks.0);
         copier.sources = Rc::clone(&self.memory_files);
         copier.terminals = self.kernel.terminals.duplicate();

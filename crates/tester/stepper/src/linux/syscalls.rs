@@ -54,7 +54,8 @@ use crate::shared::Phase;
 use crate::shared::clock::TICK_NS;
 use crate::{Notice, host};
 
-/// A call of the running thread, with all that its handler can reach. There is no path to the scheduler, the tracer or the snapshots.
+/// A call of the running thread, with all that its handler can reach. There is no path to the scheduler, the
+/// tracer or the snapshots.
 struct Syscall<'a> {
     kernel: &'a mut Kernel,
     call: &'a Call,

@@ -1,9 +1,9 @@
-//! Debuggers that run inside the program: pdb, debugpy and the JVM's agent.
+//! Debuggers that run inside the program: pdb, debugpy and the JVM's debugger.
 //!
-//! Such an agent makes system calls whenever a person does something. Calls normally take virtual time and
+//! Such a debugger makes system calls whenever a person does something. Calls normally take virtual time and
 //! draw from the seed, so each keystroke would give another run. The host therefore has a [`steady`] schedule
-//! while pdb prompts, and for as long as another agent is loaded. [`arguments`] loads an agent into a new
-//! process, and [`python`] answers the module that adapts pdb and debugpy.
+//! while pdb prompts, and for as long as another debugger is loaded. [`arguments`] loads a debugger into a
+//! new process, and [`python`] answers the module that adapts pdb and debugpy.
 //!
 //! **Invariant.** Without a [`Terminal`] or a [`Client`] from the caller, a program can only cause a notice,
 //! and make readings of its clock free. Its calls take time as usual.
@@ -20,15 +20,15 @@ use self::python::Import;
 pub(crate) use self::python::{Answer, is_request};
 pub(crate) use self::steady::Choice;
 use self::steady::Steady;
-use crate::agents::{Agent, Client, Loaded, Terminal};
+use crate::debuggers::{Client, EmbeddedDebugger, Loaded, Terminal};
 use crate::linux::kernel::threads::ThreadTable;
 
 #[derive(Clone, Default)]
-pub(crate) struct Agents {
+pub(crate) struct Debuggers {
     terminal: Option<Rc<dyn Terminal>>,
     client: Option<Rc<dyn Client>>,
     /// Those that a new process may get.
-    wanted: Vec<Agent>,
+    wanted: Vec<EmbeddedDebugger>,
     owner: Option<Owner>,
     loads: u64,
     /// By slot.
@@ -36,11 +36,11 @@ pub(crate) struct Agents {
     /// By slot. A thread without an entry works for the program.
     roles: SortedMap<usize, Role>,
     steady: Option<Steady>,
-    /// Whether the step is for the agent alone.
+    /// Whether the step is for the debugger alone.
     is_serving: bool,
 }
 
-/// The one process that has an agent.
+/// The one process that has a debugger.
 #[derive(Clone)]
 struct Owner {
     process: i32,
@@ -63,11 +63,11 @@ enum Role {
     Program,
     /// A thread of the program that runs the debugger's code, with its counts of calls from before.
     Stopped { polls: u64, file_calls: u64 },
-    /// A thread of the agent or of the runtime. Its clocks keep running while the program is suspended.
+    /// A thread of the debugger or of the runtime. Its clocks keep running while the program is suspended.
     Helper,
 }
 
-impl Agents {
+impl Debuggers {
     /// No person is connected to a copy.
     pub(crate) fn duplicate(&self) -> Self {
         Self { terminal: None, client: None, ..self.clone() }
@@ -77,7 +77,7 @@ impl Agents {
         self.steady.is_some()
     }
 
-    /// Whether there is an agent with threads and a port.
+    /// Whether there is a debugger with threads and a port.
     pub(crate) fn is_loaded(&self) -> bool {
         self.owner.as_ref().is_some_and(|owner| owner.stage >= Stage::Starting)
     }
@@ -86,7 +86,8 @@ impl Agents {
         self.is_serving
     }
 
-    /// Whether a thread belongs to an agent or its runtime, so that its output depends on what a person does.
+    /// Whether a thread belongs to a debugger or its runtime, so that its output depends on what a person
+    /// does.
     pub(crate) fn is_helper(&self, slot: usize) -> bool {
         self.is_steady() && self.role(slot) == Role::Helper
     }
@@ -99,12 +100,12 @@ impl Agents {
         self.client = Some(client);
     }
 
-    pub(crate) fn set_wanted(&mut self, agents: &[Agent]) {
-        self.wanted = agents.to_vec();
+    pub(crate) fn set_wanted(&mut self, debuggers: &[EmbeddedDebugger]) {
+        self.wanted = debuggers.to_vec();
     }
 
     pub(crate) fn set_serving(&mut self, is_serving: bool) {
-        assert!(!is_serving || self.is_loaded(), "only an agent can serve a client");
+        assert!(!is_serving || self.is_loaded(), "only a debugger can serve a client");
         self.is_serving = is_serving;
     }
 
@@ -124,7 +125,8 @@ impl Agents {
     /// Call this when the running thread has named itself. Returns whether that makes it a helper.
     pub(crate) fn recognize_helper(&mut self, threads: ThreadTable<'_>) -> bool {
         let task = threads.running();
-        let is_in_jvm = |it: &Owner| it.process == task.process && it.loaded.agent == Agent::Jdwp;
+        let is_in_jvm =
+            |it: &Owner| it.process == task.process && it.loaded.debugger == EmbeddedDebugger::Jdwp;
         let is_helper = self.owner.as_ref().is_some_and(is_in_jvm)
             && JVM_THREADS.iter().any(|prefix| task.name().starts_with(prefix));
         if is_helper {

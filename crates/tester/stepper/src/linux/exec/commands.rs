@@ -113,7 +113,7 @@ impl Stepper {
         if command.is_none() {
             arch::describe_cpu(tracee, &self.kernel.shared);
         }
-        self.prepare_image(tracee);
+        self.prepare_program(tracee);
         // The stepper has set the process up by now, which a low limit could have prevented.
         if let Some(limits) = &program.limits
             && self.kernel.failure.is_none()

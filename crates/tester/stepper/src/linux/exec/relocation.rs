@@ -1,6 +1,6 @@
-//! Moves the parts of a new image from their random addresses to those that they have without randomization.
-//! The rules are those of the kernel's `fs/binfmt_elf.c`. No instruction has run yet, so only the stack, two
-//! registers and the kernel's [`Landmarks`] refer to the old addresses.
+//! Moves the parts of a new program from their random addresses to those that they have without
+//! randomization. The rules are those of the kernel's `fs/binfmt_elf.c`. No instruction has run yet, so only
+//! the stack, two registers and the kernel's [`Landmarks`] refer to the old addresses.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -44,7 +44,7 @@ impl Stepper {
         }
         let (mut parts, pointer) = (Parts::of(tracee), *call::sp(registers));
         let mut stack = tracee.read(pointer, (parts.at(pointer)?.span().end - pointer) as usize)?;
-        let mut vectors = Vectors::parse(&stack).ok_or(UNKNOWN_IMAGE)?;
+        let mut vectors = Vectors::parse(&stack).ok_or(UNKNOWN_LAYOUT)?;
         let landmarks = Landmarks::of(tracee).filter(|_| *CAN_MOVE_LANDMARKS);
         let process = self.kernel.process_of(tracee)?;
         let room = process.limits.soft(libc::RLIMIT_STACK).saturating_add(STACK_GUARD_BYTES);
@@ -62,7 +62,7 @@ impl Stepper {
             gap = platform + tracee.read_string(parts.moved(platform))?.len() as u64 + 1
                 ..landmarks.arguments[0] & !15;
         }
-        let shift = gap.end.checked_sub(gap.start).ok_or(UNKNOWN_IMAGE)?;
+        let shift = gap.end.checked_sub(gap.start).ok_or(UNKNOWN_LAYOUT)?;
         let moved = |old| parts.moved(old) + if (pointer..gap.start).contains(&old) { shift } else { 0 };
         vectors.translate(moved);
         stack.splice(..8 * vectors.words.len(), vectors.words.iter().flat_map(|word| word.to_ne_bytes()));
@@ -147,7 +147,7 @@ impl Parts {
         let mut place = |part: &mut Part, alignment: u64| {
             let offset = file_alignment(&part.path, 0, part.bytes());
             let address = Space::with(taken.clone()).highest(ceiling, part.bytes(), offset);
-            part.target = address.ok_or(UNKNOWN_IMAGE)? & !(alignment - 1);
+            part.target = address.ok_or(UNKNOWN_LAYOUT)? & !(alignment - 1);
             taken.push(part.target..part.target + part.bytes());
             Ok::<_, TraceError>(())
         };
@@ -175,7 +175,7 @@ impl Parts {
     }
 
     fn at(&mut self, address: u64) -> Result<&mut Part, TraceError> {
-        self.0.iter_mut().find(|part| part.span().contains(&address)).ok_or(UNKNOWN_IMAGE)
+        self.0.iter_mut().find(|part| part.span().contains(&address)).ok_or(UNKNOWN_LAYOUT)
     }
 
     fn moved(&self, address: u64) -> u64 {
@@ -239,4 +239,4 @@ const LOW_CEILING: u64 = 0x0fff_f000_0000;
 const SEGMENT_GAP_BYTES_MAX: u64 = 64 << 20;
 const STACK_GUARD_BYTES: u64 = 1 << 20;
 const STACK_ROOM_BYTES_MIN: u64 = 128 << 20;
-const UNKNOWN_IMAGE: TraceError = TraceError::Unexpected("its memory has an unknown layout");
+const UNKNOWN_LAYOUT: TraceError = TraceError::Unexpected("its memory has an unknown layout");

@@ -34,7 +34,7 @@ unsafe impl Sync for Mapping {}
 impl Area {
     pub(crate) fn new() -> io::Result<Self> {
         let file = sys::memory_file(BYTES)?;
-        file.write_all_at(&vdso::image(), 0)?;
+        file.write_all_at(&vdso::library(), 0)?;
         file.write_all_at(GUEST, CODE - BASE)?;
         let access = libc::PROT_READ | libc::PROT_WRITE;
         let offset = (STATE - BASE) as i64;

@@ -23,8 +23,8 @@ use crate::sys;
 #[derive(Default)]
 pub(crate) struct Bridges {
     connections: Vec<Connection>,
-    /// Each emulated socket that stands for one of the machine, with a real one that is connected to that.
-    relays: Vec<(Id, UnixDatagram)>,
+    /// Each emulated proxy of one of the machine's sockets, with a real one that is connected to that.
+    datagram_sockets: Vec<(Id, UnixDatagram)>,
 }
 
 struct Connection {
@@ -42,7 +42,7 @@ impl Bridges {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.connections.is_empty() && self.relays.is_empty()
+        self.connections.is_empty() && self.datagram_sockets.is_empty()
     }
 
     /// When the stepper must look for input again.
@@ -60,8 +60,8 @@ impl Bridges {
     ) -> Result<(), Errno> {
         let real = UnixStream::connect(path)?;
         real.set_nonblocking(true)?;
-        let name = stand_in_name(u64::MAX, SOCK_STREAM, path);
-        let listener = bind_stand_in(table, SOCK_STREAM, &name, path)?;
+        let name = proxy_name(u64::MAX, SOCK_STREAM, path);
+        let listener = bind_proxy(table, SOCK_STREAM, &name, path)?;
         let connected = table
             .listen(listener, 1, identity.clone())
             .and_then(|()| table.connect(id, &name, identity.clone()));
@@ -82,13 +82,18 @@ impl Bridges {
     }
 
     /// The name under which the datagrams of `program` reach the machine's socket at `path`.
-    pub(crate) fn relay(&mut self, table: &mut Channels, program: u64, path: &Path) -> Result<Name, Errno> {
-        let name = stand_in_name(program, SOCK_DGRAM, path);
-        if !self.relays.iter().any(|(id, _)| *table.socket(*id).address == *address(path)) {
+    pub(crate) fn bridge_datagrams(
+        &mut self,
+        table: &mut Channels,
+        program: u64,
+        path: &Path,
+    ) -> Result<Name, Errno> {
+        let name = proxy_name(program, SOCK_DGRAM, path);
+        if !self.datagram_sockets.iter().any(|(id, _)| *table.socket(*id).address == *address(path)) {
             let real = UnixDatagram::unbound()?;
             real.connect(path)?;
             real.set_write_timeout(Some(std::time::Duration::from_millis(FLUSH_MS)))?;
-            self.relays.push((bind_stand_in(table, SOCK_DGRAM, &name, path)?, real));
+            self.datagram_sockets.push((bind_proxy(table, SOCK_DGRAM, &name, path)?, real));
         }
         Ok(name)
     }
@@ -96,7 +101,7 @@ impl Bridges {
     /// Copies what can be copied without waiting. Returns whether anything has changed.
     fn copy(&mut self, table: &mut Channels) -> bool {
         let mut has_changed = false;
-        for (id, real) in &self.relays {
+        for (id, real) in &self.datagram_sockets {
             while let Ok(bytes) = table.read_bytes(*id, DATAGRAM_BYTES_MAX) {
                 has_changed = true;
                 if let Err(error) = real.send(&bytes) {
@@ -126,7 +131,8 @@ impl Bridges {
     /// Sends what the program has written before its end, and closes all bridges.
     pub(crate) fn close(&mut self, table: &mut Channels) {
         while self.copy(table) || self.wait(table, FLUSH_MS * 1_000_000, POLLOUT) {}
-        let ends = self.connections.drain(..).map(|it| it.end).chain(self.relays.drain(..).map(|it| it.0));
+        let ends =
+            self.connections.drain(..).map(|it| it.end).chain(self.datagram_sockets.drain(..).map(|it| it.0));
         ends.for_each(|id| table.release(id));
     }
 }
@@ -194,7 +200,7 @@ impl Kernel {
 }
 
 /// No program can bind this name, because its own abstract names begin with a zero.
-fn stand_in_name(program: u64, kind: libc::c_int, path: &Path) -> Name {
+fn proxy_name(program: u64, kind: libc::c_int, path: &Path) -> Name {
     Name::Abstract { program, kind, bytes: address(path) }
 }
 
@@ -202,7 +208,7 @@ fn address(path: &Path) -> Vec<u8> {
     [path.as_os_str().as_encoded_bytes(), b"\0"].concat()
 }
 
-fn bind_stand_in(table: &mut Channels, kind: libc::c_int, name: &Name, path: &Path) -> Result<Id, Errno> {
+fn bind_proxy(table: &mut Channels, kind: libc::c_int, name: &Name, path: &Path) -> Result<Id, Errno> {
     let id = table.create_socket(kind);
     hold(table, id);
     table.bind(id, name.clone(), &address(path)).inspect_err(|_| table.release(id)).map(|()| id)

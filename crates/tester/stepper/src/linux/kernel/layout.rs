@@ -1,7 +1,7 @@
 //! Gives a program the same addresses in every run, since some hash tables are ordered by address.
 //!
 //! Normally the kernel does that on request. Docker refuses the request, so there the stepper puts each
-//! mapping where the kernel would have: into the highest gap below the room for the stack. A new image gets
+//! mapping where the kernel would have: into the highest gap below the room for the stack. A new program gets
 //! there by [`relocation`](crate::linux::exec::relocation).
 //!
 //! **Invariant.** A stop that only the layout needs takes no virtual time, draws no random number, and is not

@@ -4,7 +4,7 @@
 use super::arch::{self, ELF_MACHINE, VDSO_CALLS, VDSO_FUNCTIONS, VDSO_VERSION};
 
 /// Builds a minimal ELF shared object that exports the functions with the kernel's version.
-pub(crate) fn image() -> Vec<u8> {
+pub(crate) fn library() -> Vec<u8> {
     let jumps = VDSO_FUNCTIONS.map(|(name, entry)| (name, arch::jump_to(entry)));
     let functions = [&jumps[..], &VDSO_CALLS.map(|(name, code)| (name, code.to_vec()))].concat();
     let count = functions.len() as u64;
@@ -22,11 +22,11 @@ pub(crate) fn image() -> Vec<u8> {
     let definitions = 624;
     let strings = 688;
     let code = 1024;
-    let mut image = vec![0; 4096];
+    let mut file = vec![0; 4096];
     // Writes integers, given as (size in bytes, value), one after the other.
     let mut put = |offset: u64, fields: &[(usize, u64)]| {
         let bytes = fields.iter().flat_map(|&(size, value)| value.to_le_bytes().into_iter().take(size));
-        image[offset as usize..].iter_mut().zip(bytes).for_each(|(slot, byte)| *slot = byte);
+        file[offset as usize..].iter_mut().zip(bytes).for_each(|(slot, byte)| *slot = byte);
     };
     // The file header: a 64-bit little-endian shared object with two program headers.
     put(0, &[(8, 0x0001_0102_464c_457f), (8, 0), (2, 3), (2, ELF_MACHINE), (4, 1), (8, 0), (8, 64), (8, 0)]);
@@ -66,8 +66,8 @@ pub(crate) fn image() -> Vec<u8> {
         definitions + 28,
         &[(2, 1), (2, 0), (2, 2), (2, 1), (4, elf_hash(VDSO_VERSION)), (4, 20), (4, 0), (8, version)],
     );
-    image[strings as usize..][..text.len()].copy_from_slice(&text);
-    image
+    file[strings as usize..][..text.len()].copy_from_slice(&text);
+    file
 }
 
 /// The hash function of the System V ABI.

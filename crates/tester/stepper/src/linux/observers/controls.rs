@@ -1,8 +1,8 @@
-//! The caller's controls of holds, agents and the log of calls.
+//! The caller's controls of holds, debuggers and the log of calls.
 
 use std::rc::Rc;
 
-use crate::agents::{Agent, Client, Terminal};
+use crate::debuggers::{Client, EmbeddedDebugger, Terminal};
 use crate::linux::Stepper;
 use crate::linux::debug::call_log::CallLog;
 use crate::linux::debug::gdb;
@@ -45,31 +45,31 @@ impl Stepper {
 
     /// Lets pdb prompt. That alone does not change the run.
     pub fn set_terminal(&mut self, terminal: Rc<dyn Terminal>) {
-        self.kernel.observers.agents.set_terminal(terminal);
+        self.kernel.observers.debuggers.set_terminal(terminal);
     }
 
-    /// Connects the program's agents, which need a network. A copy of the program needs its own client.
+    /// Connects the program's debuggers, which need a network. A copy of the program needs its own client.
     pub fn set_client(&mut self, client: Rc<dyn Client>) {
-        self.kernel.observers.agents.set_client(client);
+        self.kernel.observers.debuggers.set_client(client);
     }
 
-    /// Call this before the first step. One process at a time gets that of the agents which suits it.
-    pub fn load_agent(&mut self, agents: &[Agent]) {
-        self.kernel.observers.agents.set_wanted(agents);
+    /// Call this before the first step. One process at a time gets that of the debuggers which suits it.
+    pub fn embed_debugger(&mut self, debuggers: &[EmbeddedDebugger]) {
+        self.kernel.observers.debuggers.set_wanted(debuggers);
         self.on_program_loaded();
     }
 
     /// A step in which no time passes, and which ends as soon as the client lets the program run.
     pub fn serve_client(&mut self) -> Result<Step, Error> {
-        self.kernel.observers.agents.set_serving(true);
+        self.kernel.observers.debuggers.set_serving(true);
         let step = self.step(0);
-        self.kernel.observers.agents.set_serving(false);
+        self.kernel.observers.debuggers.set_serving(false);
         step
     }
 
-    /// Whether a process has debugpy or the JVM's agent.
-    pub fn has_agent(&self) -> bool {
-        self.kernel.observers.agents.is_loaded()
+    /// Whether a process has debugpy or the JVM's debugger.
+    pub fn has_embedded_debugger(&self) -> bool {
+        self.kernel.observers.debuggers.is_loaded()
     }
 
     /// The last few calls that have failed, oldest first and as in [`Step::calls`]. Routine errors such as

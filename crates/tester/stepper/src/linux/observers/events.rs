@@ -16,7 +16,7 @@ use crate::linux::kernel::threads::{Action, ThreadTable, Turn};
 use crate::linux::kernel::trace_error::TraceError;
 use crate::linux::races::places::{Probes, Subject};
 use crate::linux::races::preemption::{Verdict, must_keep_places};
-use crate::linux::races::visits::Errand;
+use crate::linux::races::visits::Request;
 use crate::linux::scheduler::spinning::Pursuit;
 use crate::linux::scheduler::tracing::Resumption;
 use crate::{Error, Step};
@@ -32,7 +32,7 @@ impl Stepper {
         let (observers, threads) = self.kernel.observed();
         let (processes, provokes) = observers.holds.begin_step(threads);
         for process in processes {
-            tend_places(self, process);
+            update_breakpoints(self, process);
             if provokes {
                 let (observers, threads) = self.kernel.observed();
                 observers.holds.provoke(threads, process);
@@ -43,7 +43,7 @@ impl Stepper {
     /// The waits are up to date, and a thread is about to be chosen.
     pub(crate) fn on_choice_begins(&mut self) {
         if let Some(process) = self.kernel.observers.holds.take_newly_threaded() {
-            tend_places(self, process);
+            update_breakpoints(self, process);
         }
         let (observers, threads) = self.kernel.observed();
         observers.holds.hand_over_gil(threads);
@@ -51,7 +51,11 @@ impl Stepper {
 
     /// No signal decides the choice. Returns the thread that runs next, if any can.
     pub(crate) fn on_free_choice(&mut self) -> Option<usize> {
-        if self.kernel.observers.agents.is_steady() { pick_steadily(self) } else { self.kernel.shared.pick() }
+        if self.kernel.observers.debuggers.is_steady() {
+            pick_steadily(self)
+        } else {
+            self.kernel.shared.pick()
+        }
     }
 
     /// A thread that is new or has been delayed is about to get a turn.
@@ -59,14 +63,14 @@ impl Stepper {
         let next = *call::pc(&mut self.kernel.saved_registers(slot));
         let (observers, threads) = self.kernel.observed();
         if observers.holds.release(threads, slot, next, is_signalled) {
-            tend_places(self, self.kernel.tasks[&slot].process);
+            update_breakpoints(self, self.kernel.tasks[&slot].process);
         }
     }
 
     /// The running thread may be another one than before.
     pub(crate) fn on_switch(&mut self) {
         let (observers, threads, entropy) = self.kernel.observed_with_entropy();
-        observers.agents.adopt_role(threads, entropy);
+        observers.debuggers.adopt_role(threads, entropy);
     }
 
     /// The running thread's turn ends at a call.
@@ -157,16 +161,16 @@ impl Stepper {
 
     /// Returns whether the thread keeps its turn at the call, unless that is left to the scheduler.
     pub(crate) fn on_admission(&mut self, call: &Call) -> Option<bool> {
-        self.kernel.observers.agents.is_steady().then(|| {
+        self.kernel.observers.debuggers.is_steady().then(|| {
             let is_full = self.kernel.streams.is_full();
             let (observers, threads) = self.kernel.observed();
-            observers.agents.admit(threads, call, is_full)
+            observers.debuggers.admit(threads, call, is_full)
         })
     }
 
     /// Answers a call that is addressed to an observer.
     pub(crate) fn on_call_admitted(&mut self, call: &Call) -> Option<Result<Action, Errno>> {
-        debuggers::is_request(call).then(|| answer_agent(self, call))
+        debuggers::is_request(call).then(|| answer_debugger(self, call))
     }
 
     /// The stepper has the call's result. Returns whether the turn ends before the thread gets it.
@@ -208,7 +212,7 @@ impl Stepper {
 /// The start of a program.
 impl Stepper {
     /// The memory of the running thread's new program is ready.
-    pub(crate) fn on_image_prepared(&mut self) {
+    pub(crate) fn on_memory_prepared(&mut self) {
         if self.kernel.failure.is_none()
             && let Err(error) = begin_probes(self)
         {
@@ -218,17 +222,17 @@ impl Stepper {
 
     /// The running thread is at the first instruction of a program, unless it has died on the way there.
     pub(crate) fn on_program_loaded(&mut self) {
-        if self.kernel.observers.agents.is_wanted()
+        if self.kernel.observers.debuggers.is_wanted()
             && self.kernel.tasks.contains_key(&self.kernel.current)
-            && let Err(error) = add_agent(self)
+            && let Err(error) = add_debugger(self)
         {
             self.kernel.fail(error);
         }
     }
 }
 
-/// Moves the places of a process on. None of its threads may be running.
-fn tend_places(stepper: &mut Stepper, process: i32) {
+/// Arms the preemption breakpoints of a process that are due. None of its threads may be running.
+fn update_breakpoints(stepper: &mut Stepper, process: i32) {
     let Some(tracee) = stepper.kernel.processes.get(process).map(|it| it.tracee) else { return };
     if must_keep_places(stepper.kernel.threads(), process) {
         return;
@@ -244,8 +248,8 @@ fn tend_places(stepper: &mut Stepper, process: i32) {
     }
     let (observers, threads) = stepper.kernel.observed();
     match observers.holds.arm_places(threads, process, tracee) {
-        Some(Errand::Tell(notice)) => stepper.kernel.notice(notice),
-        Some(Errand::Map(memory)) => {
+        Some(Request::Notice(notice)) => stepper.kernel.notice(notice),
+        Some(Request::Map(memory)) => {
             let is_mapped = map_exactly(stepper, tracee, memory);
             stepper.kernel.observers.holds.install_places(process, tracee, is_mapped);
         }
@@ -286,9 +290,9 @@ fn visit_probe(stepper: &mut Stepper) -> bool {
     is_probe
 }
 
-fn review_agents(stepper: &mut Stepper) {
+fn review_debuggers(stepper: &mut Stepper) {
     let (observers, threads, entropy) = stepper.kernel.observed_with_entropy();
-    observers.review_agents(threads, entropy);
+    observers.review_debuggers(threads, entropy);
 }
 
 /// Returns false if the addresses are in use.
@@ -310,11 +314,11 @@ fn map_exactly(stepper: &mut Stepper, tracee: Tracee, Range { start, end }: Rang
 fn pick_steadily(stepper: &mut Stepper) -> Option<usize> {
     while !stepper.kernel.program.cancel.load(Ordering::Relaxed) {
         let Kernel { observers, shared, tasks, current, watchdog, .. } = &mut stepper.kernel;
-        match observers.agents.choose(ThreadTable { shared, tasks, current: *current }, watchdog) {
+        match observers.debuggers.choose(ThreadTable { shared, tasks, current: *current }, watchdog) {
             Choice::Run(slot) => return slot,
             Choice::Advance { duration_ns, then } => {
-                observers.agents.advance(shared, tasks, duration_ns);
-                // The agent's threads must see what the client has sent.
+                observers.debuggers.advance(shared, tasks, duration_ns);
+                // The debugger's threads must see what the client has sent.
                 stepper.kernel.net.deliver_wakes();
                 stepper.kernel.net.note_news();
                 stepper.kernel.update_waits();
@@ -328,23 +332,23 @@ fn pick_steadily(stepper: &mut Stepper) -> Option<usize> {
     None
 }
 
-fn answer_agent(stepper: &mut Stepper, call: &Call) -> Result<Action, Errno> {
+fn answer_debugger(stepper: &mut Stepper, call: &Call) -> Result<Action, Errno> {
     stepper.kernel.shared.charge_file_call();
     stepper.kernel.watchdog.idle();
     let (observers, threads) = stepper.kernel.observed();
-    match observers.agents.answer(threads, call)? {
+    match observers.debuggers.answer(threads, call)? {
         Answer::Final(action) => return Ok(action),
         Answer::Granted(Some(notice)) => stepper.kernel.notice(notice),
         Answer::Granted(None) => {}
     }
-    review_agents(stepper);
+    review_debuggers(stepper);
     Ok(Action::Return(0))
 }
 
-fn add_agent(stepper: &mut Stepper) -> Result<(), TraceError> {
+fn add_debugger(stepper: &mut Stepper) -> Result<(), TraceError> {
     let (tracee, language) = (stepper.kernel.task().tracee, stepper.kernel.process().language);
     let mut registers = stepper.kernel.saved_registers(stepper.kernel.current);
-    let Some(offer) = stepper.kernel.observers.agents.offer(tracee, language, call::sp(&mut registers))?
+    let Some(offer) = stepper.kernel.observers.debuggers.offer(tracee, language, call::sp(&mut registers))?
     else {
         return Ok(());
     };
@@ -353,7 +357,7 @@ fn add_agent(stepper: &mut Stepper) -> Result<(), TraceError> {
     let folder =
         if stepper.kernel.is_server { stepper.kernel.first_directory() } else { std::env::current_dir()? };
     let process = stepper.kernel.task().process;
-    stepper.kernel.observers.agents.confirm(offer, process, folder);
-    review_agents(stepper);
+    stepper.kernel.observers.debuggers.confirm(offer, process, folder);
+    review_debuggers(stepper);
     Ok(())
 }

@@ -16,7 +16,7 @@ impl Observer for Observers {
     fn on_clone(&mut self, threads: ThreadTable<'_>, slot: usize) {
         let (parent, child) = (threads.running().process, threads[slot].process);
         if parent == child {
-            self.agents.add_thread(threads.current, slot);
+            self.debuggers.add_thread(threads.current, slot);
             self.holds.note_thread(parent);
         } else {
             self.holds.inherit_places(parent, child);
@@ -25,14 +25,14 @@ impl Observer for Observers {
     }
 
     fn on_thread_named(&mut self, threads: ThreadTable<'_>, entropy: &mut Random) {
-        if self.agents.recognize_helper(threads) {
-            self.agents.adopt_role(threads, entropy);
+        if self.debuggers.recognize_helper(threads) {
+            self.debuggers.adopt_role(threads, entropy);
         }
     }
 
     fn on_thread_exits(&mut self, threads: ThreadTable<'_>, slot: usize) {
         self.holds.end_hold(threads, slot);
-        self.agents.remove_thread(slot);
+        self.debuggers.remove_thread(slot);
         if let Some(log) = &mut self.call_log {
             log.abandon(slot, threads.now_ns());
         }
@@ -47,8 +47,8 @@ impl Observer for Observers {
     }
 
     fn on_program_ended(&mut self, threads: ThreadTable<'_>, process: i32, entropy: &mut Random) {
-        self.agents.forget_program(threads, process);
-        self.review_agents(threads, entropy);
+        self.debuggers.forget_program(threads, process);
+        self.review_debuggers(threads, entropy);
     }
 
     fn awaits_java(&self, process: i32, name: &[u8]) -> bool {
@@ -67,7 +67,7 @@ impl Observer for Observers {
         private: &Private,
         name: &[u8],
     ) -> Result<Option<PathBuf>, Errno> {
-        self.agents.redirect_import(threads, language, private, name)
+        self.debuggers.redirect_import(threads, language, private, name)
     }
 
     fn on_file_access(&self, kernel: &Kernel, access: FileAccess<'_>) -> Result<(), Errno> {
@@ -79,7 +79,7 @@ impl Observer for Observers {
     }
 
     fn need_sockets(&self) -> bool {
-        self.agents.is_loaded()
+        self.debuggers.is_loaded()
     }
 
     fn need_original_code(&self) -> bool {
@@ -87,11 +87,11 @@ impl Observer for Observers {
     }
 
     fn freeze_time(&self) -> bool {
-        self.agents.is_serving()
+        self.debuggers.is_serving()
     }
 
     fn own_thread(&self, slot: usize) -> bool {
-        self.agents.is_helper(slot)
+        self.debuggers.is_helper(slot)
     }
 
     #[cfg(all(target_arch = "x86_64", feature = "preemption"))]

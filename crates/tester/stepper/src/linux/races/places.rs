@@ -38,7 +38,7 @@ use self::runtime::Runtime;
 pub(crate) use self::runtime::polling_functions;
 use self::text::Change;
 use self::watch::Watch;
-use super::visits::{Errand, Interest, Trap};
+use super::visits::{Interest, Request, Trap};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
 use crate::linux::kernel::threads::ThreadTable;
@@ -50,7 +50,7 @@ use crate::{Focus, Notice};
 pub(crate) struct Places {
     kind: Kind,
     watch: Watch,
-    /// How often they have been tended.
+    /// How often they have been armed.
     ticks: u64,
     /// How many places may be armed, in thousandths.
     credit: u64,
@@ -91,12 +91,12 @@ impl Places {
     }
 
     /// Arms the places that are due. No thread of the process may be running.
-    pub(crate) fn tend(
+    pub(crate) fn arm(
         &mut self,
         threads: ThreadTable<'_>,
         tracee: Tracee,
         random: &Random,
-    ) -> Option<Errand> {
+    ) -> Option<Request> {
         self.ticks += 1;
         // The cost grows with the square root of a run's length.
         self.credit = CREDIT_MAX.min(self.credit + 40_000 / self.ticks.isqrt().max(20));
@@ -123,22 +123,22 @@ impl Places {
                 } else if let Some(stubs) = Stubs::new(interpreter.clone(), tables) {
                     let memory = stubs.memory();
                     self.kind = Kind::Unmapped(Box::new(stubs));
-                    return Some(Errand::Map(memory));
+                    return Some(Request::Map(memory));
                 } else {
                     self.kind = unknown;
                 }
             }
-            Kind::Unmapped(_) => unreachable!("an errand is completed at once"),
+            Kind::Unmapped(_) => unreachable!("a request is completed at once"),
             Kind::Unknown(name) => {
                 let notice = Notice::Unpreempted(format!("runs on an unknown build of {name}"));
                 self.kind = Kind::None;
-                return Some(Errand::Tell(notice));
+                return Some(Request::Notice(notice));
             }
         }
         None
     }
 
-    /// Completes an [`Errand::Map`].
+    /// Completes a [`Request::Map`].
     pub(crate) fn install(&mut self, tracee: Tracee, is_mapped: bool, random: &Random, focus: Option<Focus>) {
         let Kind::Unmapped(stubs) = std::mem::replace(&mut self.kind, Kind::None) else {
             unreachable!("only stubs need memory")

@@ -14,13 +14,13 @@
 //! - Places change only at moments that do not depend on the guest or on the real clock.
 //! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold.
 
+mod arming;
 mod delays;
 mod description;
 mod focus;
 mod gil;
 mod priorities;
 mod strategies;
-mod tending;
 mod unlock;
 
 use std::ops::Range;
@@ -28,11 +28,11 @@ use std::ops::Range;
 use libc::user_regs_struct;
 use ovid_sorted::SortedMap;
 
+pub(crate) use self::arming::must_keep_places;
 use self::delays::Situation;
 use self::description::OTHERS_MAX;
 use self::gil::{Handover, gil_waiter};
 use self::priorities::Priorities;
-pub(crate) use self::tending::must_keep_places;
 use self::unlock::Contended;
 use super::places::Places;
 use super::visits::{Trap, Visit};
@@ -183,7 +183,7 @@ impl Holds {
         self.is_awaited
     }
 
-    /// The processes whose places must be tended, and whether they must then be provoked.
+    /// The processes whose places must be armed, and whether they must then be provoked.
     pub(crate) fn begin_step(&mut self, threads: ThreadTable<'_>) -> (Vec<i32>, bool) {
         let mut threaded = Vec::new();
         if self.longest_ns().is_none() {
@@ -202,7 +202,7 @@ impl Holds {
     }
 
     /// Call this before the turn of a thread that is new or has been held, and continues at `next`. Returns
-    /// whether the places of its process must be tended.
+    /// whether the places of its process must be armed.
     pub(crate) fn release(
         &mut self,
         threads: ThreadTable<'_>,

@@ -10,8 +10,8 @@ use std::ops::Range;
 use crate::{Notice, Strategy};
 
 /// What the stepper must do for the places of a process, which cannot run it or reach the user themselves.
-pub(crate) enum Errand {
-    Tell(Notice),
+pub(crate) enum Request {
+    Notice(Notice),
     /// Map memory for code and data at exactly these addresses.
     Map(Range<u64>),
 }

@@ -162,7 +162,7 @@ impl Stepper {
                 }
                 (_, libc::PTRACE_EVENT_EXEC) => {
                     self.kernel.executed(tracee);
-                    self.prepare_image(tracee);
+                    self.prepare_program(tracee);
                     self.on_program_loaded();
                     Turn::Continues
                 }

@@ -1,18 +1,18 @@
-//! Loads an agent by adding arguments to a process before its first instruction. Unlike a variable of the
+//! Loads a debugger by adding arguments to a process before its first instruction. Unlike a variable of the
 //! environment, they reach a program behind any script, and change no other program.
 
 use std::path::PathBuf;
 
-use super::{Agents, Owner, Stage};
-use crate::agents::{AGENT_PORT, Agent, Loaded};
+use super::{Debuggers, Owner, Stage};
+use crate::debuggers::{DEBUGGER_PORT, EmbeddedDebugger, Loaded};
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::exec::auxiliary_vector;
 use crate::linux::kernel::language::Language;
 
-/// An agent whose arguments are on the stack of a process.
+/// A debugger whose arguments are on the stack of a process.
 #[derive(Clone, Copy)]
 pub(crate) struct Offer {
-    agent: Agent,
+    debugger: EmbeddedDebugger,
     own_port: Option<u16>,
     stage: Stage,
 }
@@ -20,13 +20,13 @@ pub(crate) struct Offer {
 /// An argument or a variable, with its address.
 type Word = (u64, Vec<u8>);
 
-impl Agents {
-    /// Whether a new program may get an agent.
+impl Debuggers {
+    /// Whether a new program may get a debugger.
     pub(crate) fn is_wanted(&self) -> bool {
         !self.wanted.is_empty() && self.owner.is_none()
     }
 
-    /// Adds the arguments of the agent that suits a new program, if one does, and moves its stack pointer.
+    /// Adds the arguments of the debugger that suits a new program, if one does, and moves its stack pointer.
     pub(crate) fn offer(
         &self,
         tracee: Tracee,
@@ -34,44 +34,45 @@ impl Agents {
         stack: &mut u64,
     ) -> Result<Option<Offer>, Errno> {
         let arguments = words(tracee, *stack + 8)?;
-        let Some(&agent) = self.wanted.iter().find(|&&it| suits(it, language, &arguments)) else {
+        let Some(&debugger) = self.wanted.iter().find(|&&it| suits(it, language, &arguments)) else {
             return Ok(None);
         };
-        let (own_port, stage) = if agent == Agent::Jdwp {
+        let (own_port, stage) = if debugger == EmbeddedDebugger::Jdwp {
             let variables = words(tracee, *stack + 8 * (arguments.len() as u64 + 2))?;
-            (disable_own_agent(tracee, &[arguments, variables].concat())?, Stage::Serving)
+            (disable_own_jdwp(tracee, &[arguments, variables].concat())?, Stage::Serving)
         } else {
             let mut options = arguments.iter().map(|it| &it.1[..]).skip_while(|it| !it.ends_with(b"debugpy"));
             (options.find(|it| it == b"--listen").and_then(|_| port_of(options.next()?)), Stage::Requested)
         };
-        *stack = insert_arguments(tracee, *stack, &options(agent))?;
-        Ok(Some(Offer { agent, own_port, stage }))
+        *stack = insert_arguments(tracee, *stack, &options(debugger))?;
+        Ok(Some(Offer { debugger, own_port, stage }))
     }
 
     /// Call this when the process has the new stack pointer, and then [`Self::review`].
     pub(crate) fn confirm(&mut self, offer: Offer, process: i32, folder: PathBuf) {
-        assert!(self.owner.is_none(), "one process at a time has an agent");
-        let Offer { agent, own_port, stage } = offer;
-        let loaded = Loaded { agent, number: self.loads, own_port, folder };
+        assert!(self.owner.is_none(), "one process at a time has a debugger");
+        let Offer { debugger, own_port, stage } = offer;
+        let loaded = Loaded { debugger, number: self.loads, own_port, folder };
         self.loads += 1;
         self.owner = Some(Owner { process, loaded, stage });
     }
 }
 
 /// Scripts run one-liners and ask for versions before they start their server.
-fn suits(agent: Agent, language: Language, arguments: &[Word]) -> bool {
+fn suits(debugger: EmbeddedDebugger, language: Language, arguments: &[Word]) -> bool {
     let mut options = arguments.iter().skip(1).map(|it| &it.1[..]).take_while(|it| it.starts_with(b"-"));
-    let is_runtime = language == if agent == Agent::Jdwp { Language::Java } else { Language::Python };
+    let is_runtime =
+        language == if debugger == EmbeddedDebugger::Jdwp { Language::Java } else { Language::Python };
     is_runtime && !arguments.is_empty() && !options.any(|it| matches!(it, b"-c" | b"-version" | b"--version"))
 }
 
-fn options(agent: Agent) -> Vec<String> {
-    match agent {
+fn options(debugger: EmbeddedDebugger) -> Vec<String> {
+    match debugger {
         // Python imports the module of a warning's category at its start, even in isolated mode.
-        Agent::Pdb => vec!["-Wignore::pdb.ovid_pdb".to_owned()],
-        Agent::Debugpy => vec![format!("-Wignore::pdb.ovid_debugpy_{AGENT_PORT}")],
-        Agent::Jdwp => vec![
-            format!("-agentlib:jdwp=transport=dt_socket,server=y,quiet=y,address=127.0.0.1:{AGENT_PORT}"),
+        EmbeddedDebugger::Pdb => vec!["-Wignore::pdb.ovid_pdb".to_owned()],
+        EmbeddedDebugger::Debugpy => vec![format!("-Wignore::pdb.ovid_debugpy_{DEBUGGER_PORT}")],
+        EmbeddedDebugger::Jdwp => vec![
+            format!("-agentlib:jdwp=transport=dt_socket,server=y,quiet=y,address=127.0.0.1:{DEBUGGER_PORT}"),
             // Looking at an object assigns its identity hash, which would reorder hash tables.
             "-XX:+UnlockExperimentalVMOptions".to_owned(),
             "-XX:hashCode=2".to_owned(),
@@ -79,8 +80,9 @@ fn options(agent: Agent) -> Vec<String> {
     }
 }
 
-/// A JVM refuses a second agent, so the option becomes an unused property. Returns the port that it names.
-fn disable_own_agent(tracee: Tracee, words: &[Word]) -> Result<Option<u16>, Errno> {
+/// A JVM refuses a second JDWP library, so the option becomes an unused property. Returns the port that it
+/// names.
+fn disable_own_jdwp(tracee: Tracee, words: &[Word]) -> Result<Option<u16>, Errno> {
     let mut port = None;
     for (address, word) in words {
         let is_option = |rest: &[u8]| rest.starts_with(b"-agentlib:jdwp=") || rest.starts_with(b"-Xrunjdwp:");
@@ -89,7 +91,7 @@ fn disable_own_agent(tracee: Tracee, words: &[Word]) -> Result<Option<u16>, Errn
         let mut parts = word[start..].split(|byte| b", =".contains(byte));
         let named = parts.find(|it| it.ends_with(b"address")).and_then(|_| port_of(parts.next()?));
         // The launcher may execute itself again, with the arguments that it got here.
-        port = port.or(named.filter(|&it| it != AGENT_PORT));
+        port = port.or(named.filter(|&it| it != DEBUGGER_PORT));
     }
     Ok(port)
 }

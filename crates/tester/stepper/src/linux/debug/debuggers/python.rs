@@ -10,9 +10,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Agents, Role, Stage};
+use super::{Debuggers, Role, Stage};
 use crate::Notice;
-use crate::agents::Agent;
+use crate::debuggers::EmbeddedDebugger;
 use crate::host::call::Call;
 use crate::host::tracee::Errno;
 use crate::linux::kernel::language::Language;
@@ -33,7 +33,7 @@ pub(super) enum Import {
 
 pub(crate) enum Answer {
     Final(Action),
-    /// The call returns 0, after [`Agents::review`].
+    /// The call returns 0, after [`Debuggers::review`].
     Granted(Option<Notice>),
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn is_request(call: &Call) -> bool {
         && matches!(call.number(), libc::SYS_setpriority | libc::SYS_read | libc::SYS_write)
 }
 
-impl Agents {
+impl Debuggers {
     /// The real file to open instead of `name`, if any.
     pub(crate) fn redirect_import(
         &mut self,
@@ -112,7 +112,8 @@ impl Agents {
         };
         let process = threads.running().process;
         let owner = self.owner.as_mut();
-        let debugpy = owner.filter(|it| it.process == process && it.loaded.agent == Agent::Debugpy);
+        let debugpy =
+            owner.filter(|it| it.process == process && it.loaded.debugger == EmbeddedDebugger::Debugpy);
         match (request.split_first().ok_or(Errno::INVAL)?, debugpy) {
             ((&HAS_TERMINAL, _), _) => drop(terminal?),
             ((&ANNOUNCE, _), _) => terminal?.announce(threads.now_ns()),

@@ -1,15 +1,16 @@
 //! A schedule that additional system calls do not change.
 //!
-//! Calls take no time, and random choices depend only on the time. A thread runs until it waits. The agent's
-//! threads come first, and then the program's thread that ran last, so one that has waited for the agent
-//! continues as if it had not. The agent's timers cause no steps. Only a thread that polls lets time pass.
+//! Calls take no time, and random choices depend only on the time. A thread runs until it waits. The
+//! debugger's threads come first, and then the program's thread that ran last, so one that has waited for the
+//! debugger continues as if it had not. The debugger's timers cause no steps. Only a thread that polls lets
+//! time pass.
 
 use std::collections::VecDeque;
 
 use ovid_sorted::SortedMap;
 
-use super::{Agents, Role, Stage};
-use crate::agents::{Next, Threads};
+use super::{Debuggers, Role, Stage};
+use crate::debuggers::{Next, Threads};
 use crate::host::call::Call;
 use crate::linux::kernel::threads::{State, Task, ThreadTable, Until};
 use crate::linux::kernel::watchdog::Watchdog;
@@ -21,9 +22,9 @@ use crate::shared::{NEVER, Phase, Shared};
 pub(super) struct Steady {
     /// The state of the schedule's generator from before.
     schedule: u64,
-    /// The agent's source of random bytes, or the program's while the agent runs.
+    /// The debugger's source of random bytes, or the program's while the debugger runs.
     spare_entropy: Random,
-    is_agent_running: bool,
+    is_debugger_running: bool,
     /// How far the helpers' clocks are ahead.
     lead_ns: u64,
     /// The slots that have run at this instant, the latest first, and the id of the latest.
@@ -34,7 +35,7 @@ pub(super) struct Steady {
     is_preempted: bool,
     /// Whether the current turn is a [`Next::Turn`].
     is_suspended: bool,
-    /// How many of the agent's sleeps in a row have been cut short.
+    /// How many of the debugger's sleeps in a row have been cut short.
     skips: u32,
     /// Whether the person has been told that pdb is blocked.
     has_warned: bool,
@@ -43,11 +44,11 @@ pub(super) struct Steady {
 pub(crate) enum Choice {
     /// Give this thread a turn, if there is one.
     Run(Option<usize>),
-    /// Call [`Agents::advance`] and update the waits. Then give this thread a turn, or else choose again.
+    /// Call [`Debuggers::advance`] and update the waits. Then give this thread a turn, or else choose again.
     Advance { duration_ns: u64, then: Option<usize> },
 }
 
-impl Agents {
+impl Debuggers {
     /// Begins or ends the steady schedule. Afterwards, the usual one continues where it was.
     pub(crate) fn review(&mut self, threads: ThreadTable<'_>, entropy: &mut Random) {
         let is_needed = self.is_loaded() || self.is_any_stopped();
@@ -55,7 +56,7 @@ impl Agents {
             self.steady = Some(Steady {
                 schedule: threads.shared.schedule.0.get(),
                 spare_entropy: Random::new(!entropy.0.get()),
-                is_agent_running: false,
+                is_debugger_running: false,
                 lead_ns: 0,
                 order: VecDeque::new(),
                 last_thread: 0,
@@ -67,7 +68,7 @@ impl Agents {
             });
         } else if let Some(steady) = self.steady.take_if(|_| !is_needed) {
             threads.shared.schedule.0.set(steady.schedule);
-            if steady.is_agent_running {
+            if steady.is_debugger_running {
                 *entropy = steady.spare_entropy;
             }
         }
@@ -85,8 +86,8 @@ impl Agents {
         if role == Role::Helper {
             clock.lead_ns.set(steady.lead_ns);
         }
-        if steady.is_agent_running == (role == Role::Program) {
-            steady.is_agent_running = !steady.is_agent_running;
+        if steady.is_debugger_running == (role == Role::Program) {
+            steady.is_debugger_running = !steady.is_debugger_running;
             std::mem::swap(entropy, &mut steady.spare_entropy);
         }
         threads.shared.schedule.0.set(steady.schedule ^ clock.now());
@@ -169,7 +170,7 @@ impl Agents {
         self.roles.values().any(|role| matches!(role, Role::Stopped { .. }))
     }
 
-    /// By age, in a circle that ends with the program's thread that ran last. Slots depend on the agent.
+    /// By age, in a circle that ends with the program's thread that ran last. Slots depend on the debugger.
     fn ready_threads(&self, threads: ThreadTable<'_>) -> impl Iterator<Item = usize> + use<> {
         let is_ready = |&slot: &usize| threads.shared.slot(slot).due_ns.get() <= threads.now_ns();
         let mut slots: Vec<_> = threads.tasks.keys().copied().filter(is_ready).collect();
@@ -221,7 +222,7 @@ impl Agents {
         sleeping.map(|(&slot, _)| threads.shared.slot(slot).due_ns.get()).filter(|&it| it < limit_ns).min()
     }
 
-    /// Lets time pass for the agent's threads alone.
+    /// Lets time pass for the debugger's threads alone.
     pub(crate) fn advance(&mut self, shared: &Shared, tasks: &mut SortedMap<usize, Task>, duration_ns: u64) {
         self.steady().lead_ns = self.steady().lead_ns.saturating_add(duration_ns);
         let earlier = |due_ns: u64| if due_ns == NEVER { NEVER } else { due_ns.saturating_sub(duration_ns) };

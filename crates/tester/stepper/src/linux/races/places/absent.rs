@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use libc::user_regs_struct;
 
-use super::visits::{Errand, Interest, Trap};
+use super::visits::{Interest, Request, Trap};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
 use crate::linux::kernel::language::Language;
@@ -43,14 +43,14 @@ impl Places {
         Self { has_told: false }
     }
 
-    pub(crate) fn tend(&mut self, _: ThreadTable<'_>, _: Tracee, _: &Random) -> Option<Errand> {
+    pub(crate) fn arm(&mut self, _: ThreadTable<'_>, _: Tracee, _: &Random) -> Option<Request> {
         let place = if cfg!(target_arch = "aarch64") {
             "on aarch64"
         } else {
             "in a build without the feature `preemption`"
         };
         let has_told = std::mem::replace(&mut self.has_told, true);
-        (!has_told).then(|| Errand::Tell(Notice::Unpreempted(format!("runs {place}"))))
+        (!has_told).then(|| Request::Notice(Notice::Unpreempted(format!("runs {place}"))))
     }
 
     pub(crate) fn install(&mut self, _: Tracee, _: bool, _: &Random, _: Option<Focus>) {}

@@ -182,7 +182,7 @@ impl Breakpoints {
 #[derive(Clone, Copy)]
 pub(super) struct Stop<'a> {
     pub(super) tracee: Tracee,
-    /// How often its places have been tended.
+    /// How often its places have been armed.
     pub(super) tick: u64,
     pub(super) random: &'a Random,
 }

@@ -149,7 +149,7 @@ impl Syscall<'_> {
         } else if socket.kind == Kind::Socket(libc::SOCK_DGRAM)
             && let Some(path) = self.machine_socket(path)
         {
-            return self.kernel.bridges.relay(&mut socket.table(), self.kernel.net.program, &path);
+            return self.kernel.bridges.bridge_datagrams(&mut socket.table(), self.kernel.net.program, &path);
         }
         self.kernel.prepare_files();
         let file = self.kernel.interceptor.locate(

@@ -1,6 +1,6 @@
-//! Keeps the [`Places`] of each process.
+//! Installs each process's preemption breakpoints, at its [`Places`].
 //!
-//! Tending them takes three steps: [`Holds::arm_places`], the [`Errand`] that this may return, and
+//! That takes three steps: [`Holds::arm_places`], the [`Request`] that this may return, and
 //! [`Holds::arm_focus`].
 
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use crate::host::tracee::Tracee;
 use crate::host::view::View;
 use crate::linux::kernel::threads::{State, ThreadTable};
 use crate::linux::races::places::Places;
-use crate::linux::races::visits::Errand;
+use crate::linux::races::visits::Request;
 
 impl Holds {
     pub(crate) fn lacks_places(&self, process: i32) -> bool {
@@ -39,7 +39,7 @@ impl Holds {
         }
     }
 
-    /// A process whose places must be tended before any of its threads continues.
+    /// A process whose places must be armed before any of its threads continues.
     pub(crate) fn take_newly_threaded(&mut self) -> Option<i32> {
         self.newly_threaded.take()
     }
@@ -54,11 +54,11 @@ impl Holds {
         threads: ThreadTable<'_>,
         process: i32,
         tracee: Tracee,
-    ) -> Option<Errand> {
-        self.places.get_mut(&process)?.tend(threads, tracee, &self.random)
+    ) -> Option<Request> {
+        self.places.get_mut(&process)?.arm(threads, tracee, &self.random)
     }
 
-    /// Completes an [`Errand::Map`], during which the process may have died.
+    /// Completes a [`Request::Map`], during which the process may have died.
     pub(crate) fn install_places(&mut self, process: i32, tracee: Tracee, is_mapped: bool) {
         let focus = self.focus();
         if let Some(places) = self.places.get_mut(&process) {

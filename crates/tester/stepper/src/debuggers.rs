@@ -1,4 +1,4 @@
-//! What connects a debugger inside a program, its *agent*, to a person. The engine implements both traits.
+//! What connects a debugger inside a program to a person. The engine implements both traits.
 //! Their methods are called during a step, so no virtual time passes while they wait.
 
 use std::path::PathBuf;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 /// A debugger that runs inside a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Agent {
+pub enum EmbeddedDebugger {
     /// Python's own debugger, which uses a [`Terminal`].
     Pdb,
-    /// It serves the Debug Adapter Protocol on [`AGENT_PORT`].
+    /// It serves the Debug Adapter Protocol on [`DEBUGGER_PORT`].
     Debugpy,
-    /// The JVM's agent, which waits for a connection on [`AGENT_PORT`] before the program begins.
+    /// The JVM's debugger, which waits for a connection on [`DEBUGGER_PORT`] before the program begins.
     Jdwp,
 }
 
@@ -29,23 +29,23 @@ pub trait Terminal {
     fn close(&self);
 }
 
-/// The other end of [`AGENT_PORT`].
+/// The other end of [`DEBUGGER_PORT`].
 pub trait Client {
-    /// Called before each turn of a program's thread and before the end of a step, when the agent is idle.
-    fn exchange(&self, agent: &Loaded, threads: Threads) -> Next;
-    /// The agent cannot be loaded, for this reason.
+    /// Called before each turn of a program's thread and before the end of a step, when the debugger is idle.
+    fn exchange(&self, debugger: &Loaded, threads: Threads) -> Next;
+    /// The debugger cannot be loaded, for this reason.
     fn fail(&self, why: &str);
 }
 
-/// An agent in a process.
+/// A debugger in a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loaded {
     /// Its kind.
-    pub agent: Agent,
+    pub debugger: EmbeddedDebugger,
     /// How many the program has loaded before it.
     pub number: u64,
-    /// The port on which the process's own arguments would have started this agent.
+    /// The port on which the process's own arguments would have started this debugger.
     pub own_port: Option<u16>,
     /// Where the program sees its sources: in its first working directory if it has a host, and otherwise in
     /// that of this process.
@@ -60,20 +60,20 @@ pub struct Threads {
     pub is_any_stopped: bool,
     /// Whether one can run.
     pub is_any_ready: bool,
-    /// Whether one has been preempted, perhaps with a lock that the agent needs.
+    /// Whether one has been preempted, perhaps with a lock that the debugger needs.
     pub is_any_preempted: bool,
 }
 
-/// What happens after an exchange. A duration is real time that has passed for the agent alone.
+/// What happens after an exchange. A duration is real time that has passed for the debugger alone.
 #[derive(Clone, Copy, Debug)]
 pub enum Next {
     /// The program runs, and the step may end.
     Run,
-    /// Only the agent runs until the next exchange.
+    /// Only the debugger runs until the next exchange.
     Serve(Duration),
     /// A thread of the program gets one turn, in which no virtual time passes.
     Turn(Duration),
 }
 
 /// A TCP port of the host's `localhost`, above the ephemeral ones.
-pub const AGENT_PORT: u16 = 65_001;
+pub const DEBUGGER_PORT: u16 = 65_001;

@@ -1,34 +1,17 @@
-//! The stepper for Linux.
+//! The stepper for Linux. It has three layers, and each knows only those below it:
 //!
-//! [`setup`] starts the program with a seccomp [`filter`] that stops it at every system call whose result
-//! could depend on the real world. Each of its [`processes`] has one kernel thread, which [`switching`] lends
-//! to one of the program's threads at a time. The [`scheduler`] chooses that thread, and [`tracing`] follows
-//! it from stop to stop. At each stop, [`calls`] either emulates the call, or lets the kernel run it, or
-//! holds the thread until the call can finish without blocking. A process therefore never sleeps in the
-//! kernel; if one does, the [`watchdog`] ends the run. A thread that makes no calls is preempted by
-//! [`spinning`], or by a patch to one of its [`loops`]. A [`slow_start`] holds it before it opens a port.
+//! 1. [`Stepper`] drives a program. [`exec`] starts it, the [`scheduler`] gives its threads their turns, and
+//!    [`snapshot`] copies it. [`races`] and [`debug`] watch or steer it, through the [`observers`].
+//! 2. [`syscalls`] has the handlers. Each emulates a call, or lets the real kernel run it, or holds the
+//! thread
+//!    until the call can finish without blocking.
+//! 3. [`kernel`] has the state of the emulated Linux.
 //!
-//! These report events to the [`observers`], and know none of them: [`preemption`] holds threads between
-//! their calls, at [`places`] in their code, [`debuggers`] and [`gdb`] serve debuggers, and [`call_log`]
-//! lists the calls. [`backtraces`] reads stacks between two steps.
+//! A seccomp filter stops the program at every system call whose result could depend on the real world. A
+//! stop costs two context switches, so on x86-64 the most frequent calls are patched, and go to a guest
+//! inside the process instead.
 //!
-//! A stop costs two context switches, so on x86-64 the most frequent calls are patched, and go to a guest
-//! inside the process instead. It works on the same [`area`] of memory as the scheduler.
-//!
-//! The state of the emulated kernel is in [`processes`], [`ids`], [`signals`], [`timers`], [`descriptors`]
-//! and [`streams`]. These know nothing of the [`Stepper`] or of ptrace. The handlers in [`calls`] decode a
-//! call and ask them, and [`lifecycle`] keeps them in step as threads come and go.
-//!
-//! The host's own files are in [`Files`], which outlive the program. Its use of them is in [`storage`], and
-//! [`sharing`] keeps its descriptors in step with them.
-//!
-//! [`commands`] starts the first process, and further ones from outside. In a container, these have virtual
-//! [`credentials`] from its [`accounts`], and [`loading`] gives each program the image's own loader.
-//!
-//! The [`table`] lists every system call. [`signals`] are emulated, and so are the [`descriptors`] of
-//! sockets, [`channels`](crate::channels), epoll sets and signalfds. To wait for any other file, the stepper
-//! polls its own duplicate of the thread's descriptor. Only [`arch`] and a part of [`gdb`], which
-//! halts and replays steps for a debugger, depend on the architecture.
+//! In comments, "the kernel" is the machine's real one. The emulated one is written [`Kernel`].
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -124,12 +107,8 @@ impl Stepper {
     /// not affected.
     pub fn set_calendar_offset(&mut self, offset_ns: i64) {
         self.input(move |stepper| {
-            stepper
-                .kernel
-                .shared
-                .clock
-                .epoch_ns
-                .set(stepper.kernel.program.epoch_ns.saturating_add_signed(offset_ns));
+            let epoch_ns = stepper.kernel.program.epoch_ns.saturating_add_signed(offset_ns);
+            stepper.kernel.shared.clock.epoch_ns.set(epoch_ns);
         });
     }
 
@@ -144,6 +123,13 @@ impl Stepper {
         self.input(move |stepper| stepper.kernel.storage.are_syncs_failing = are_failing);
     }
 
+    /// Makes the program pause up to `count` times while it starts. With 0, a present pause ends too.
+    pub fn start_slowly(&mut self, pause: Duration, count: u32) {
+        self.input(move |stepper| {
+            stepper.kernel.slow_start = SlowStart::new(pause, count, stepper.kernel.shared.clock.now());
+        });
+    }
+
     /// The program's actions so far that the stepper could not make deterministic.
     pub fn notices(&self) -> &SortedSet<Notice> {
         &self.kernel.notices
@@ -156,13 +142,6 @@ impl Stepper {
         let started = self.spawn((*self.kernel.program).clone(), None, streams);
         self.kernel.watchdog.idle();
         started.inspect_err(|_| self.kernel.storage.detach())
-    }
-
-    /// Makes the program pause up to `count` times while it starts. With 0, a present pause ends too.
-    pub fn start_slowly(&mut self, pause: Duration, count: u32) {
-        self.input(move |stepper| {
-            stepper.kernel.slow_start = SlowStart::new(pause, count, stepper.kernel.shared.clock.now());
-        });
     }
 }
 

@@ -1,4 +1,8 @@
-//! Debuggers.
+//! Shows a run to a person.
+//!
+//! [`gdb`] and the embedded [`debuggers`] stop at breakpoints, and [`call_log`] lists the system calls.
+//! Between two steps, [`inspection`] describes the threads, [`backtraces`] reads their stacks, and a
+//! [`keyboard`] types into a terminal.
 
 #[cfg_attr(not(feature = "preemption"), path = "debug/backtraces/absent.rs")]
 pub(super) mod backtraces;

@@ -1,5 +1,9 @@
-//! Prepares a new program image. It gets the guest, and loses the sources of nondeterminism that need no
-//! system call: the kernel's vDSO and the random bytes on its stack.
+//! Prepares a process that has executed a program. It gets the guest, and loses the sources of nondeterminism
+//! that need no system call: the kernel's vDSO and the random bytes on its stack.
+//!
+//! [`commands`] starts the first process, and further ones from outside. [`relocation`] undoes randomized
+//! addresses. In a container, a process has a user from the image's [`accounts`], and [`loading`] gives it
+//! the image's own loader.
 
 pub(super) mod accounts;
 pub(super) mod commands;
@@ -24,6 +28,7 @@ use crate::shared::BASE;
 impl Stepper {
     /// Prepares a process that is stopped at the end of `execve`, before its first instruction.
     pub(crate) fn prepare_program(&mut self, tracee: Tracee) {
+        assert_eq!(self.kernel.task().tracee, tracee, "the new program's only thread is the running one");
         match self.prepare_memory(tracee) {
             Err(TraceError::Died)
                 if self.kernel.has_root() && !self.kernel.tasks.contains_key(&self.kernel.current) =>
@@ -62,6 +67,7 @@ impl Stepper {
     }
 
     fn prepare_memory(&mut self, tracee: Tracee) -> Result<(), TraceError> {
+        // No call can be injected until `execve` has returned.
         self.kernel.finish_call(tracee)?;
         let mut registers = tracee.registers().ok_or(TraceError::Died)?;
         if !arch::has_64_bits(&registers) {
@@ -87,6 +93,8 @@ impl Stepper {
         }
         self.kernel.process_of(tracee)?.trap = TRAP;
         tracee.patch(start, &first)?;
+        // Relocation moves the stack, so the auxiliary vector is read after it. It also moves the program's
+        // code, so the trap must be in the guest by now.
         self.relocate(tracee, &mut registers)?;
         let vector = auxiliary_vector(tracee, *call::sp(&mut registers))?;
         self.kernel.process_of(tracee)?.auxiliary_vector =

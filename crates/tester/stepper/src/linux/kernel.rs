@@ -1,4 +1,18 @@
-//! The emulated kernel.
+//! The emulated Linux of one host. It knows neither the handlers of system calls nor the scheduler, and tells
+//! the parts that watch a run only what an [`observer`] may hear.
+//!
+//! Most modules are parts that own their state, and know nothing of the [`Kernel`]:
+//!
+//! - [`processes`], [`threads`], [`ids`], [`credentials`], [`priorities`], [`signals`], [`timers`] and
+//!   [`ipc`];
+//! - [`descriptors`], [`open_files`], [`streams`], [`terminals`] and the [`network_stack`];
+//! - [`storage`], the program's use of its host's [`Files`], which outlive it;
+//! - the [`area`] of memory that the guest shares, and the [`table`] of all system calls.
+//!
+//! The methods of [`Kernel`] keep these parts consistent: [`lifecycle`] as threads come and go, [`sharing`]
+//! as files change, [`signal_sources`] as signals arise, and [`waits`] as threads become ready. [`injection`]
+//! makes a stopped process perform a call. A process never sleeps in the real kernel; if one does, the
+//! [`watchdog`] ends the run. What depends on the architecture is in [`arch`].
 
 pub(super) mod addresses;
 pub(super) mod aio;

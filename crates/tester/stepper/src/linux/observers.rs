@@ -1,12 +1,13 @@
-//! The only interface between the emulated kernel and the parts that watch or steer a run: the holds of
+//! The only interface to the parts that watch or steer a run: the holds of
 //! [`preemption`](super::races::preemption), the [`Probes`] of coverage, the embedded [`debuggers`],
 //! [`gdb`](super::debug::gdb) and the [`call_log`](super::debug::call_log).
 //!
-//! The scheduler, the tracing loop and the handlers report [`events`], and ask [`Observers`] the questions in
-//! this file. They name no observer. The caller's [`controls`] also arrive here.
+//! The scheduler reports [`events`], and asks the questions in this file. The kernel and the handlers see
+//! only a trait, which [`kernel_events`] implements. The caller's [`controls`] also arrive here.
 //!
-//! Holds, debuggers and the log never see the [`Stepper`]. They get a [`ThreadTable`], and return what they
-//! need from the scheduler as a value. GDB is the exception, because it also takes and replays steps.
+//! Holds, embedded debuggers and the log never see the [`Stepper`](super::Stepper). They get a
+//! [`ThreadTable`], and return what they need from the scheduler as a value. GDB is the exception, because it
+//! also takes and replays steps.
 //!
 //! **Invariant.** An observer that is not in use takes no virtual time and draws no random number.
 

@@ -1,4 +1,7 @@
-//! Provokes races between threads.
+//! Provokes races between threads. [`preemption`] holds a thread between two of its calls, at one of the
+//! [`places`] in its code. The probes of coverage use the same knowledge of that code.
+//!
+//! Nothing here sees the stepper or the kernel's methods. The [`observers`](super::observers) pass events in.
 
 #[cfg(feature = "preemption")]
 pub(super) mod elf;

@@ -1,4 +1,11 @@
-//! The waits that only the stepper understands. It tells the shared scheduler when each of them is over.
+//! Chooses the thread that runs next, and runs it.
+//!
+//! Each of the [`steps`] is a sequence of turns. A process has one kernel thread, which [`switching`] lends
+//! to the chosen thread. [`tracing`] follows it from stop to stop, and hands its calls to the handlers.
+//! [`delivery`] enters its signal handlers, and [`spinning`] preempts it if it makes no calls.
+//!
+//! The guest chooses threads too, from the same shared state. This file prepares that state, and decides when
+//! the guest must leave the choice to the stepper.
 
 pub(super) mod counters;
 pub(super) mod delivery;

@@ -71,6 +71,7 @@ impl Stepper {
     ) -> io::Result<Self> {
         let is_inside = !files.channels().has_names_on_machine() && self.kernel.bridges.is_empty();
         require(is_inside, "it uses a Unix socket or a named pipe outside its folders")?;
+        // Until the copy owns the forks, an early return kills them.
         let (mut forks, clones, descriptors) = self.fork_processes(purpose)?;
         let sets = self.epoll_sets(&descriptors).map_err(because("its epoll sets cannot be read"))?;
         let interceptor = self.kernel.interceptor.duplicate(files.clone())?;
@@ -87,9 +88,11 @@ impl Stepper {
         let tracees = std::mem::take(&mut forks.0);
         copy.kernel.announce_processes();
         for (&original, &tracee) in &tracees {
+            // The new descriptors arrive before they move to their numbers, which can exceed a low limit.
             copy.kernel
                 .set_real_limit(tracee, libc::RLIMIT_NOFILE, [u64::MAX; 2])
                 .map_err(because("its limits cannot be raised"))?;
+            // This closes every descriptor, so it comes before they are replaced.
             copy.replace_mappings(original, tracee, &mut copier)?;
             let files: Vec<_> = held.range((tracee, 0)..=(tracee, RawFd::MAX)).collect();
             copy.replace_descriptors(original, tracee, &files)
@@ -103,6 +106,7 @@ impl Stepper {
         }
         // This closes the spare ends of pipes, which must not count as an event.
         copier.finish()?;
+        // An epoll set can only be filled once all processes have their descriptors.
         let mut finish = || {
             clones.iter().try_for_each(|original| copy.finish_clone(*original, tracees[original]))?;
             tracees.values().try_for_each(|&tracee| copy.kernel.enforce_limits(tracee))?;

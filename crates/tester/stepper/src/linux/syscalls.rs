@@ -1,4 +1,10 @@
-//! Decides what happens to each system call at which the filter stops a thread.
+//! Decides what happens to each system call at which the [`filter`] stops a thread.
+//!
+//! A call's row in the [`table`] names its handler, a method of [`Syscall`]. The handler reads and changes
+//! the [`Kernel`], and returns an [`Action`] for the scheduler to carry out. It never blocks: it returns a
+//! wait instead, and [`end_wait`] continues the call later.
+//!
+//! **Invariant.** [`Syscall`] is private, so the layers above enter only through the functions of this file.
 
 mod aio;
 mod channels;
@@ -68,6 +74,7 @@ pub(super) fn dispatch(kernel: &mut Kernel, call: &Call) -> Result<Action, Errno
 
 /// Completes a call whose wait is over. If it has to wait again, it keeps its deadline.
 pub(super) fn end_wait(kernel: &mut Kernel, wait: Wait, wake: Wake) -> Result<Action, Errno> {
+    assert_eq!(wait.call.tracee, kernel.task().tracee, "only the running thread's wait can end");
     let call = wait.call;
     Syscall { kernel, call: &call }.end_wait(wait, wake)
 }
@@ -119,10 +126,12 @@ impl Syscall<'_> {
     }
 
     fn dispatch(&mut self) -> Result<Action, Errno> {
+        // A paused call is dispatched again, so the pause must precede all of its effects.
         if let Some(pause) = self.kernel.pause_start(self.call) {
             return Ok(pause);
         }
         if self.touches_kernel() {
+            // The previous call's changes must be polled before this call marks the files as stale again.
             self.kernel.catch_up_with_kernel();
             self.kernel.touch_files();
             self.kernel.prepare_files();
@@ -131,6 +140,8 @@ impl Syscall<'_> {
             Some(handler) => handler(self),
             None => self.reject(self.call.number()),
         };
+        // Even a call that fails can have filled the disk, closed a terminal or woken a channel. Checking
+        // here spares each handler from doing so.
         self.kernel.descriptors.note_use(self.call.process, self.call.arguments()[0] as i32);
         self.kernel.check_files();
         self.kernel.report_hangups();
@@ -189,11 +200,14 @@ impl Syscall<'_> {
             self.kernel.prepare_files();
             self.kernel.touch_files();
         }
+        // As in `ppoll`, the call's own mask stays in force until the signal that has ended it is delivered.
         self.kernel.signals.set_temporary_mask(wait.mask.filter(|_| wake == Wake::Signal));
         let mut action = self.continue_call(wait, wake);
         self.kernel.settle_channels();
         if let Ok(Action::Wait(next)) = &mut action {
             next.is_retry = true;
+            // A timeout counts from the call's first attempt. A lock's deadline is only the time of its next
+            // one.
             if !is_lock {
                 next.deadline_ns = deadline_ns;
             }

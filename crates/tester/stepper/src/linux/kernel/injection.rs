@@ -203,6 +203,8 @@ impl Kernel {
                 }
             };
             if other == tracee {
+                // The guest's last transfers need the process's descriptors, so they are settled before its
+                // death.
                 self.settle_transfers(tracee);
             }
             if !libc::WIFSTOPPED(status) {

@@ -1,4 +1,4 @@
-//! Tells each part of the stepper when a thread begins or ends, and when a process executes a program or
+//! Tells each part of the kernel when a thread begins or ends, and when a process executes a program or
 //! dies.
 
 use std::rc::Rc;
@@ -101,6 +101,7 @@ impl Kernel {
         let Some(process) = self.processes.get_mut(id) else { return };
         process.fatal_signal = Some(signal);
         let tracee = process.tracee;
+        // The list of mutexes is in the process's memory, which goes with it.
         self.release_robust_mutexes(id);
         tracee.kill();
         while self.next_stop(tracee).is_ok() {}
@@ -128,6 +129,7 @@ impl Kernel {
         assert_eq!(process.tracee, tracee, "the ids agree with the processes");
         debug!("stepper: process died id={id} status={status:#x}");
         self.note_unmet_need(id, status);
+        // The observers end their holds while the threads are still in the table.
         self.on_program_ends(id);
         for slot in self.slots_of(id).collect::<Vec<_>>() {
             self.remove_task(slot);
@@ -138,7 +140,7 @@ impl Kernel {
         self.signals.remove_process(id);
         self.forget_files(tracee, ..);
         self.descriptors.close(tracee, ..);
-        // A later process can have the same id.
+        // The routes are found by the id, and a later process can have the same one.
         self.update_routes();
         self.ids.remove(id);
         self.storage.remove_process(id);
@@ -149,6 +151,7 @@ impl Kernel {
         self.timers.remove_process(id);
         self.release_vfork_parent(id);
         self.wake_changed_futexes(id);
+        // This comes last, because a signal can kill another process, which enters this method again.
         for (receiver, info) in signals {
             self.post(receiver, None, info);
         }
@@ -188,6 +191,7 @@ impl Kernel {
         self.interceptor.forget(tracee);
         self.shared_words.forget(tracee);
         self.forget_files(tracee, ..);
+        // The real kernel has already closed the descriptors with `FD_CLOEXEC`.
         self.descriptors.retain(tracee, |number| tracee.inode(number).is_some());
         self.aio.forget(tracee);
         self.release_vfork_parent(id);

@@ -21,7 +21,7 @@ pub(crate) struct Row {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
-    /// The thread stops, and [`calls`](crate::linux::syscalls) emulates or translates the call.
+    /// The thread stops, and [`syscalls`](crate::linux::syscalls) emulates or translates the call.
     Handled,
     /// The kernel runs the call, since its result depends only on the program and its files.
     Passed,

@@ -43,6 +43,8 @@ impl Stepper {
     /// Ends a call. An interrupted one starts again if the handler asks for that.
     pub(crate) fn return_from(&mut self, call: &Call, mut result: i64) -> Result<Turn, TraceError> {
         if result == -i64::from(RESTART.0) {
+            // This is decided first, because the signal's frame saves the registers with which the call goes
+            // on.
             if self.kernel.signals.restarts_call(self.kernel.current, self.blocked()) {
                 return self.continue_at(call.tracee, call.rewound());
             }
@@ -58,7 +60,13 @@ impl Stepper {
         tracee: Tracee,
         mut registers: user_regs_struct,
     ) -> Result<Turn, TraceError> {
+        assert!(
+            self.kernel.tasks.get(&self.kernel.current).is_none_or(|task| task.tracee == tracee),
+            "signals are delivered to the running thread"
+        );
         self.on_user_code();
+        // As on Linux, each signal's frame goes on top of the last, so the last handler runs first. Each
+        // handler's mask applies to the signals that follow.
         while let Some(info) = self.kernel.signals.take(self.kernel.current, !self.blocked()) {
             let signal = info.signal();
             let id = self.kernel.task().process;
@@ -103,6 +111,8 @@ impl Stepper {
         let top =
             if switches { stack.start.wrapping_add(stack.bytes) } else { pointer.wrapping_sub(RED_ZONE) };
         let mask = self.kernel.shared.slot(self.kernel.current).mask.get();
+        // The frame gets the thread's own mask and not a call's temporary one, because `sigreturn` restores
+        // it.
         let frame = Frame { info, handler, mask, stack: stack.words(pointer) };
         let (address, words) = arch::push_frame(tracee, registers, top, &frame);
         if tracee.write_words(address, &words).is_err() {

@@ -32,6 +32,7 @@ impl Stepper {
             self.kernel.program.stall_limit,
             self.kernel.shared.mapping(),
         );
+        // This writes back what is due, so it needs the new time.
         self.kernel.maintain_files();
         // Hosts can share files.
         self.kernel.progress.are_files_stale = true;
@@ -46,11 +47,14 @@ impl Stepper {
         if self.kernel.is_step_over() {
             return Some(self.end_step(false));
         }
+        // The guest has already drawn this choice. Drawing again would make the run depend on the guest.
         let chosen = self.kernel.shared.chosen.replace(usize::MAX);
         if chosen != usize::MAX {
             self.run(chosen, false);
             return None;
         }
+        // Everything that can end a wait precedes the choice. A finished operation can write to an eventfd,
+        // so the channels are settled after it.
         if self.kernel.streams.flush_input() > 0 {
             self.kernel.touch_files();
         }
@@ -61,6 +65,7 @@ impl Stepper {
         self.kernel.fire_timers();
         match self.pick() {
             Some((slot, is_signalled)) => self.run(slot, is_signalled),
+            // The machine's sockets answer in real time, so they get their chance before virtual time jumps.
             None if self.await_bridges() => {}
             None if self.kernel.shared.skip_to(self.next_deadline()) => {}
             None => return Some(self.end_step(true)),

@@ -1,4 +1,4 @@
-//! Lets a process's only kernel thread stand for each of the program's threads in turn.
+//! Runs each of the program's threads in turn on its process's only kernel thread.
 //!
 //! Between two turns, the general registers of all threads are in their shared contexts. The vector registers
 //! stay in the CPU until another thread needs it. A thread's call is always handled at a seccomp stop. The
@@ -19,6 +19,7 @@ use crate::shared::{CODE, STATE};
 impl Stepper {
     /// Brings a process to a seccomp stop, with the vector registers of the running thread.
     pub(crate) fn switch_to(&mut self, tracee: Tracee) -> Result<(), TraceError> {
+        // Only at a seccomp stop can the next thread's call replace the present one.
         self.kernel.reach_entry(tracee)?;
         let slot = self.kernel.current;
         let process = self.kernel.process_of(tracee)?;
@@ -26,6 +27,7 @@ impl Stepper {
         let previous = process.loaded.replace(slot);
         let saved = process.saved_last.take();
         if previous != Some(slot) {
+            // The CPU has the only copy of the previous thread's vector registers.
             if let Some(previous) = previous {
                 let owner = self.kernel.tasks.get(&previous).map(|task| task.tracee);
                 assert_eq!(owner, Some(tracee), "the CPU has the registers of one of the process's threads");

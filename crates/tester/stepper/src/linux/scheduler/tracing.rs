@@ -56,6 +56,7 @@ impl Stepper {
         {
             self.on_release(slot, is_signalled);
         }
+        // The slot is read before the turn begins, which resets it.
         let (due_ns, result) =
             (self.kernel.shared.slot(slot).due_ns.get(), self.kernel.shared.slot(slot).result.get());
         let Some(task) = self.kernel.tasks.get_mut(&slot) else { return Err(self.tampered()) };
@@ -68,6 +69,7 @@ impl Stepper {
         self.kernel.ids.set_caller(task.id);
         self.on_switch();
         self.kernel.signals.set_temporary_mask(None);
+        // The switch forgets at whose call the process has stopped, so this is read first.
         let is_loaded = self.kernel.process().at_call_of == Some(slot);
         self.switch_to(tracee)?;
         let call = Call { tracee, process: tracee, registers: self.kernel.saved_registers(slot) };
@@ -128,12 +130,15 @@ impl Stepper {
             if status >> 16 != libc::PTRACE_EVENT_EXEC {
                 pursuit.restore(tracee);
             }
+            // The guest may have switched threads, and all that follows concerns the thread that has stopped.
             self.catch_up(tracee)?;
             self.sample_usage();
             if self.kernel.program.cancel.load(Ordering::Relaxed) {
                 self.kernel.failure = Some(Error::Cancelled);
                 break;
             }
+            // These stops do not occur on every machine or in every run, so they must not begin a new
+            // stretch.
             if self.place_at_stop(tracee, status)? || self.on_stop(tracee, status) {
                 is_same_stretch = true;
                 continue;
@@ -161,6 +166,8 @@ impl Stepper {
                     call.map_or(Ok(Turn::Continues), |call| self.enter_call(call))?
                 }
                 (_, libc::PTRACE_EVENT_EXEC) => {
+                    // The other threads and the closed descriptors must be forgotten before calls are
+                    // injected.
                     self.kernel.executed(tracee);
                     self.prepare_program(tracee);
                     self.on_program_loaded();
@@ -241,6 +248,7 @@ impl Stepper {
     }
 
     fn enter_call(&mut self, mut call: Call) -> Result<Turn, TraceError> {
+        assert_eq!(call.tracee, self.kernel.task().tracee, "only the running thread makes a call");
         self.kernel.process_mut().is_at_entry = true;
         if *call::pc(&mut call.registers) == TRAP + arch::TRAP_CALL_END {
             // The guest has saved all threads.
@@ -298,6 +306,7 @@ impl Stepper {
                 return Ok(Turn::Ends);
             }
             Ok(Action::Wait(mut wait)) => {
+                // The wait is checked before the turn ends, because a call that need not block keeps its turn.
                 wait.closes = self.kernel.descriptors.closes();
                 if let Some(wake) = self.wake_now(&mut wait) {
                     if wake == Wake::Timeout {

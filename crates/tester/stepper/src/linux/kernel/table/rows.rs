@@ -10,14 +10,14 @@
 //!      and a socket address `a` are followed by their lengths.
 //!    - Outputs: `o` is a buffer, `V` an array of `iovec`, `H` a `msghdr`, and `P` a pair of descriptors.
 //!    - `p` is any other pointer.
-//! 4. The [`Policy`](super::Policy). `Handled` names a method of the stepper, which gets the call and then:
+//! 4. The [`Policy`](super::Policy). `Handled` names a method of `Syscall`, which gets:
 //!    - with `method(a, b)`, the call's first arguments, each converted to the type of its parameter;
 //!    - with `(a, _, c) => method(c, 0, a)`, these expressions of them, so that variants can share a method.
 //!
 //!    A family of calls that wait and continue later, or that name files, has a decoder of its own instead.
 //! 5. Any number of [`Flag`](super::Flag)s.
 
-/// Passes the rows to another macro. The table expands the facts and `calls::handlers` the handlers, so a
+/// Passes the rows to another macro. The table expands the facts and `syscalls::handlers` the handlers, so a
 /// module that only needs a call's name does not depend on every handler.
 #[rustfmt::skip]
 macro_rules! with_rows { ($expand:ident) => { $expand! {

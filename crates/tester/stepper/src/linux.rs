@@ -3,8 +3,7 @@
 //! 1. [`Stepper`] drives a program. [`exec`] starts it, the [`scheduler`] gives its threads their turns, and
 //!    [`snapshot`] copies it. [`races`] and [`debug`] watch or steer it, through the [`observers`].
 //! 2. [`syscalls`] has the handlers. Each emulates a call, or lets the real kernel run it, or holds the
-//! thread
-//!    until the call can finish without blocking.
+//!    thread until the call can finish without blocking.
 //! 3. [`kernel`] has the state of the emulated Linux.
 //!
 //! A seccomp filter stops the program at every system call whose result could depend on the real world. A

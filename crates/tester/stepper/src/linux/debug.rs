@@ -5,11 +5,11 @@
 //! [`keyboard`] types into a terminal.
 
 #[cfg_attr(not(feature = "preemption"), path = "debug/backtraces/absent.rs")]
-pub(super) mod backtraces;
+mod backtraces;
 pub(super) mod call_log;
-pub(super) mod core_file;
+mod core_file;
 pub(super) mod debuggers;
 #[cfg_attr(not(feature = "gdb"), path = "debug/gdb/absent.rs")]
 pub(super) mod gdb;
-pub(super) mod inspection;
+mod inspection;
 pub(super) mod keyboard;

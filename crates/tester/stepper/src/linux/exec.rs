@@ -5,11 +5,11 @@
 //! addresses. In a container, a process has a user from the image's [`accounts`], and [`loading`] gives it
 //! the image's own loader.
 
-pub(super) mod accounts;
+mod accounts;
 pub(super) mod commands;
 pub(super) mod launch;
-pub(super) mod loading;
-pub(super) mod relocation;
+mod loading;
+mod relocation;
 
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ use crate::shared::BASE;
 
 impl Stepper {
     /// Prepares a process that is stopped at the end of `execve`, before its first instruction.
-    pub(crate) fn prepare_program(&mut self, tracee: Tracee) {
+    pub(super) fn prepare_program(&mut self, tracee: Tracee) {
         assert_eq!(self.kernel.task().tracee, tracee, "the new program's only thread is the running one");
         match self.prepare_memory(tracee) {
             Err(TraceError::Died)

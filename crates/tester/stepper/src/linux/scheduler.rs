@@ -8,7 +8,7 @@
 //! the guest must leave the choice to the stepper.
 
 pub(super) mod counters;
-pub(super) mod delivery;
+mod delivery;
 pub(super) mod memory;
 pub(super) mod spinning;
 pub(super) mod steps;
@@ -69,7 +69,7 @@ impl Stepper {
     }
 
     /// Prepares the shared state for the guest, before the running thread is resumed.
-    pub(super) fn publish(&mut self) {
+    fn publish(&mut self) {
         self.kernel.update_waits();
         let needs_stepper = self.kernel.progress.are_files_stale
             || self.kernel.signals.uses_sigio()
@@ -103,7 +103,7 @@ impl Stepper {
     }
 
     /// Why a new wait of the running thread is over, if it is.
-    pub(super) fn wake_now(&self, wait: &mut Wait) -> Option<Wake> {
+    fn wake_now(&self, wait: &mut Wait) -> Option<Wake> {
         let mut entries: Vec<pollfd> = wait.poll_entries().collect();
         sys::poll_now(&mut entries);
         wait.note_events(&entries);

@@ -22,7 +22,7 @@ impl Stepper {
         self.by_age(|_| true).into_iter().map(|(slot, _)| self.describe_state(slot)).collect()
     }
 
-    pub(crate) fn describe_state(&self, slot: usize) -> String {
+    pub(super) fn describe_state(&self, slot: usize) -> String {
         let thread = self.kernel.shared.slot(slot);
         let timeout = if thread.due_ns.get() == NEVER { "" } else { WITH_TIMEOUT };
         match (&self.kernel.tasks[&slot].state, thread.phase.get()) {
@@ -41,7 +41,7 @@ impl Stepper {
         self.kernel.tasks.keys().filter(|&&slot| self.waits_endlessly(slot)).count()
     }
 
-    pub(crate) fn waits_endlessly(&self, slot: usize) -> bool {
+    pub(super) fn waits_endlessly(&self, slot: usize) -> bool {
         let thread = self.kernel.shared.slot(slot);
         thread.phase.get() == Phase::ON_FUTEX && thread.due_ns.get() == NEVER
     }
@@ -67,7 +67,7 @@ impl Stepper {
         }
     }
 
-    pub(crate) fn by_age(&self, selects: impl Fn(&Task) -> bool) -> Vec<(usize, &Task)> {
+    pub(super) fn by_age(&self, selects: impl Fn(&Task) -> bool) -> Vec<(usize, &Task)> {
         let mut tasks: Vec<_> =
             self.kernel.tasks.iter().map(|(&slot, task)| (slot, task)).filter(|it| selects(it.1)).collect();
         tasks.sort_by_key(|(_, task)| task.id);
@@ -105,7 +105,7 @@ impl Stepper {
     }
 
     /// The processes, without wrappers such as a shell that has started the server.
-    pub(crate) fn working_processes(&self) -> Vec<i32> {
+    pub(super) fn working_processes(&self) -> Vec<i32> {
         let waits_for_child = |slot| matches!(&self.kernel.tasks[&slot].state, State::Waiting(wait) if matches!(wait.until, Until::Exit(_)));
         self.kernel.processes.ids().filter(|&id| !self.kernel.slots_of(id).all(waits_for_child)).collect()
     }

@@ -9,7 +9,7 @@ use crate::linux::kernel::credentials::Credentials;
 use crate::{Error, Files, Root};
 
 /// Returns the credentials and the home folder. `text` is as [`Root::user`].
-pub(crate) fn log_in(files: &Files, root: &Root, text: &str) -> Result<(Credentials, String), Error> {
+pub(super) fn log_in(files: &Files, root: &Root, text: &str) -> Result<(Credentials, String), Error> {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     let (users, groups) = (read(files, "/etc/passwd"), read(files, "/etc/group"));
     let (user, account) = find(&users, if user.is_empty() { "0" } else { user }, "user")?;

@@ -166,7 +166,7 @@ impl Stepper {
         self.input(Self::send_termination);
     }
 
-    pub(crate) fn send_termination(&mut self) {
+    fn send_termination(&mut self) {
         if self.kernel.has_root() {
             return self.signal(libc::SIGTERM);
         }

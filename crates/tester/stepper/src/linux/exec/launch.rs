@@ -22,7 +22,7 @@ pub(crate) fn launch(program: &Program, files: &Files, streams: Vec<OwnedFd>) ->
     })
 }
 
-pub(crate) fn prepare() {
+fn prepare() {
     // SAFETY: the call takes no pointers.
     unsafe { libc::umask(crate::files::inode::UMASK) };
     limits::reset();

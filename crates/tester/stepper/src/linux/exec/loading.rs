@@ -21,7 +21,7 @@ pub(crate) struct Loaded {
 
 impl Stepper {
     /// `number` is the process's descriptor for the program, and `stack` its stack pointer.
-    pub(crate) fn load_program(
+    pub(super) fn load_program(
         &mut self,
         tracee: Tracee,
         elf: Elf,
@@ -52,7 +52,7 @@ impl Stepper {
 
     /// Tells the kernel where the program and its heap are, and gives /proc the corrected auxiliary vector,
     /// which is at `vector`.
-    pub(crate) fn register_program(
+    pub(super) fn register_program(
         &mut self,
         tracee: Tracee,
         program: Option<&Loaded>,
@@ -71,7 +71,7 @@ impl Stepper {
         self.set_landmarks(tracee, &landmarks, vector)
     }
 
-    pub(crate) fn set_landmarks(
+    pub(super) fn set_landmarks(
         &mut self,
         tracee: Tracee,
         landmarks: &Landmarks,
@@ -131,7 +131,7 @@ impl Stepper {
 
 impl Loaded {
     /// The entries of the auxiliary vector that describe it. The loader's headers are in its first page.
-    pub(crate) fn auxiliary_entries(&self, loader_headers: u64) -> [(u64, u64); 4] {
+    pub(super) fn auxiliary_entries(&self, loader_headers: u64) -> [(u64, u64); 4] {
         [
             (libc::AT_PHDR, self.bias + self.elf.headers_address()),
             (libc::AT_PHNUM, self.elf.headers.len() as u64),

@@ -121,7 +121,7 @@ impl Space {
         Some(address - alignment.map_or(0, |offset| address.wrapping_sub(offset) % HUGE_PAGE))
     }
 
-    pub(crate) fn lowest(&self, within: Range<u64>, bytes: u64, alignment: Option<u64>) -> Option<u64> {
+    pub(super) fn lowest(&self, within: Range<u64>, bytes: u64, alignment: Option<u64>) -> Option<u64> {
         let address = self.gaps(within, bytes, alignment).next()?.start;
         Some(address + alignment.map_or(0, |offset| offset.wrapping_sub(address) % HUGE_PAGE))
     }
@@ -143,7 +143,7 @@ impl Space {
 
 /// Where in a huge page a mapping begins, if the kernel aligns it. That depends on the kernel's version and
 /// on the file system, so each kind of mapping is tried once.
-pub(crate) fn huge_page_offset(file: Option<&File>, offset: u64, bytes: u64) -> Option<u64> {
+pub(super) fn huge_page_offset(file: Option<&File>, offset: u64, bytes: u64) -> Option<u64> {
     static KNOWN: Mutex<SortedMap<(Option<u64>, u64), bool>> = Mutex::new(SortedMap::new());
     if bytes < HUGE_PAGE + offset.wrapping_neg() % HUGE_PAGE {
         return None;
@@ -177,6 +177,6 @@ fn is_aligned(file: Option<&File>, bytes: usize) -> bool {
 
 // SAFETY: the call takes no pointer.
 pub(crate) static PAGE: LazyLock<u64> = LazyLock::new(|| unsafe { libc::getauxval(libc::AT_PAGESZ) });
-pub(crate) const HUGE_PAGE: u64 = 2 << 20;
+pub(super) const HUGE_PAGE: u64 = 2 << 20;
 /// More than any gap between the stepper's own mappings.
 const TRIAL_BYTES: u64 = 1 << 30;

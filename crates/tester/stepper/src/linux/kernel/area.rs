@@ -77,7 +77,7 @@ impl Mapping {
     }
 
     /// How often a clock has been read since the latest call.
-    pub(crate) fn clock_readings(&self) -> u64 {
+    pub(super) fn clock_readings(&self) -> u64 {
         // SAFETY: the field is mapped and aligned, and any value is valid. Another process writes it anyway.
         READS_MAX.wrapping_sub(unsafe { (&raw const (*self.0).clock.budget).cast::<u64>().read_volatile() })
     }

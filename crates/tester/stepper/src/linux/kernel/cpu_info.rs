@@ -9,7 +9,7 @@ use super::arch;
 use crate::CPUS;
 
 /// The paragraph about one CPU, with `#` in place of its number.
-pub(crate) static PARAGRAPH: LazyLock<String> = LazyLock::new(|| {
+pub(super) static PARAGRAPH: LazyLock<String> = LazyLock::new(|| {
     // The whole file is slow to read on a large machine.
     let lines = File::open("/proc/cpuinfo").into_iter().flat_map(|file| BufReader::new(file).lines());
     let real: Vec<_> = lines.map_while(Result::ok).take_while(|line| !line.is_empty()).collect();

@@ -51,7 +51,7 @@ impl Credentials {
     }
 
     /// The ids and the effective capabilities that the kernel has for a process.
-    pub(crate) fn of_kernel(process: Tracee) -> Self {
+    pub(super) fn of_kernel(process: Tracee) -> Self {
         let status = process.status();
         let [user, group] = ["Uid:", "Gid:"].map(|name| {
             let [real, effective, saved, for_files] =
@@ -203,7 +203,7 @@ impl Credentials {
     }
 
     /// Whether the change from `old` makes the process undumpable.
-    pub(crate) fn is_other_identity_than(&self, old: &Self) -> bool {
+    pub(super) fn is_other_identity_than(&self, old: &Self) -> bool {
         let ids = |it: &Self| [it.user.effective, it.user.for_files, it.group.effective, it.group.for_files];
         ids(self) != ids(old) || self.permitted & !old.permitted != 0
     }

@@ -97,7 +97,7 @@ impl Descriptors {
     }
 
     /// Notes that a descriptor now refers to another copy of its file.
-    pub(crate) fn replace_fetched(&mut self, process: Tracee, number: RawFd, file: &Descriptor) {
+    pub(super) fn replace_fetched(&mut self, process: Tracee, number: RawFd, file: &Descriptor) {
         if let Some(fetched) = self.fetched.get_mut(&(process, number)) {
             fetched.clone_from(file);
         }
@@ -141,7 +141,7 @@ impl Descriptors {
         }
     }
 
-    pub(crate) fn take_changed(&mut self) -> Option<(Tracee, RawFd)> {
+    pub(super) fn take_changed(&mut self) -> Option<(Tracee, RawFd)> {
         self.changed.pop()
     }
 
@@ -197,7 +197,7 @@ impl Descriptors {
         self.in_flight.get(&parcel)
     }
 
-    pub(crate) fn retain_in_flight(&mut self, exists: impl Fn(Id) -> bool) {
+    pub(super) fn retain_in_flight(&mut self, exists: impl Fn(Id) -> bool) {
         self.in_flight.retain(|&parcel, _| exists(parcel));
     }
 

@@ -47,7 +47,7 @@ impl Ids {
         self.caller = id;
     }
 
-    pub(crate) fn has_assigned(&self, id: i32) -> bool {
+    pub(super) fn has_assigned(&self, id: i32) -> bool {
         (self.first..self.next).contains(&id)
     }
 
@@ -73,7 +73,7 @@ impl ProcessIds for Ids {
     }
 }
 
-pub(crate) const INIT: i32 = 1;
+pub(super) const INIT: i32 = 1;
 
 #[cfg(test)]
 mod tests {

@@ -100,7 +100,7 @@ impl Kernel {
         closed.map(|_| numbers)
     }
 
-    pub(crate) fn give_through(
+    fn give_through(
         &mut self,
         tracee: Tracee,
         socket: u64,
@@ -140,7 +140,7 @@ impl Kernel {
         Ok(())
     }
 
-    pub(crate) fn run_to_trap(&mut self, tracee: Tracee) -> Result<user_regs_struct, TraceError> {
+    fn run_to_trap(&mut self, tracee: Tracee) -> Result<user_regs_struct, TraceError> {
         self.watchdog.watch(tracee, self.program.stall_limit);
         loop {
             self.process_of(tracee)?.is_at_entry = false;

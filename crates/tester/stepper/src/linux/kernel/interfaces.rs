@@ -14,7 +14,7 @@ pub(crate) struct Interface {
     index: u32,
     pub(crate) name: &'static str,
     pub(crate) address: Ipv4Addr,
-    pub(crate) prefix_bits: u8,
+    prefix_bits: u8,
     gateway: Option<Ipv4Addr>,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Route {
     pub(crate) gateway: Option<Ipv4Addr>,
 }
 
-pub(crate) fn of_host(host: Option<&Host>) -> Vec<Interface> {
+pub(super) fn of_host(host: Option<&Host>) -> Vec<Interface> {
     let loopback =
         Interface { index: 1, name: "lo", address: Ipv4Addr::LOCALHOST, prefix_bits: 8, gateway: None };
     let (gateway, prefix_bits) = host.and_then(|host| host.root.as_ref()?.subnet).unzip();

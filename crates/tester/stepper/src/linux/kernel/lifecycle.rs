@@ -118,7 +118,7 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn died(&mut self, tracee: Tracee, status: c_int) {
+    pub(super) fn died(&mut self, tracee: Tracee, status: c_int) {
         if let Some(verdict) = self.watchdog.verdict() {
             self.failure.get_or_insert(verdict);
         }

@@ -37,7 +37,7 @@ impl Kernel {
     }
 
     /// Repeats the transfers of a process that has stopped. A forged entry can only do what a call could.
-    pub(crate) fn settle_transfers(&mut self, tracee: Tracee) {
+    pub(super) fn settle_transfers(&mut self, tracee: Tracee) {
         let all = &self.shared.mailboxes;
         let logged = all.logged.get().min(LOG_ENTRIES);
         let unsettled = all.settled.replace(logged)..logged;

@@ -51,7 +51,7 @@ impl Kernel {
     }
 
     /// Call this when a process has died, with the status that `wait` gives.
-    pub(crate) fn note_unmet_need(&mut self, id: i32, status: c_int) {
+    pub(super) fn note_unmet_need(&mut self, id: i32, status: c_int) {
         let process = &self.processes[&id];
         let has_given_up =
             libc::WIFEXITED(status) && status != 0 || process.fatal_signal == Some(libc::SIGABRT);

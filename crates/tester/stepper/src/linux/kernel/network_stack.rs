@@ -92,7 +92,7 @@ impl NetworkStack {
     }
 
     /// The flags that a channel's mailbox has for its kind and its mode.
-    pub(crate) fn flags_of(&self, id: Id) -> u16 {
+    pub(super) fn flags_of(&self, id: Id) -> u16 {
         let channels = self.channels();
         let kind = match channels.kind(id) {
             Kind::Counter => Mailbox::COUNTER,
@@ -103,7 +103,7 @@ impl NetworkStack {
     }
 
     /// The index of a socket's mailbox, which it gets now if it has none. `None` if all are in use.
-    pub(crate) fn mailbox_of(&self, id: Source, is_blocking: bool) -> Option<u32> {
+    pub(super) fn mailbox_of(&self, id: Source, is_blocking: bool) -> Option<u32> {
         let mut table = self.table.borrow_mut();
         let index = table.indexes.get(&id).copied().or_else(|| table.add(id))?;
         table.owner(index)?.is_blocking = is_blocking;
@@ -111,7 +111,7 @@ impl NetworkStack {
         Some(index)
     }
 
-    pub(crate) fn mark_stale(&self, id: SocketId) {
+    pub(super) fn mark_stale(&self, id: SocketId) {
         let mut table = self.table.borrow_mut();
         table.has_news = true;
         if let Some(&index) = table.indexes.get(&Source::Socket(id)) {
@@ -164,7 +164,7 @@ impl NetworkStack {
         std::mem::take(&mut self.table.borrow_mut().has_news)
     }
 
-    pub(crate) fn renew_mailboxes(&self) {
+    pub(super) fn renew_mailboxes(&self) {
         self.deliver_wakes();
         let all = &self.shared.mailboxes;
         let mut table = self.table.borrow_mut();

@@ -96,7 +96,7 @@ thread_local! {
 }
 
 /// Notes such a call.
-pub(crate) fn touch() {
+pub(super) fn touch() {
     TOUCHES.set(TOUCHES.get() + 1);
 }
 
@@ -113,7 +113,7 @@ impl File {
     }
 
     /// The remaining part of the events, as a thread of `process` sees them.
-    pub(crate) fn emulated_events(&self, process: Tracee) -> i16 {
+    pub(super) fn emulated_events(&self, process: Tracee) -> i16 {
         self.socket_events() | self.other_events(process)
     }
 
@@ -127,7 +127,7 @@ impl File {
         }
     }
 
-    pub(crate) fn other_events(&self, process: Tracee) -> i16 {
+    pub(super) fn other_events(&self, process: Tracee) -> i16 {
         match self {
             Self::Epoll(epoll) if epoll.has_other_events(process) => POLLIN,
             Self::Terminal(end) => end.events(),
@@ -222,7 +222,7 @@ impl Drop for Channel {
 }
 
 impl SignalFile {
-    pub(crate) fn is_readable_by(&self, process: Tracee) -> bool {
+    fn is_readable_by(&self, process: Tracee) -> bool {
         self.wakes_for(process).is_some()
     }
 

@@ -70,7 +70,7 @@ impl Kernel {
 
     /// Writes a zombie's folder, and returns its real path. The real kernel has none, because every process
     /// is reaped at once.
-    pub(crate) fn write_zombie_folder(&self, zombie: Zombie) -> io::Result<PathBuf> {
+    fn write_zombie_folder(&self, zombie: Zombie) -> io::Result<PathBuf> {
         let Zombie { id, status, user, relations: Relations { parent, group, session, .. }, .. } = zombie;
         let (name, zeros) = (zombie.name(), |count| " 0".repeat(count));
         // The fields from the 7th on: the terminal, counters, the priority, one thread, and the start. The

@@ -60,7 +60,7 @@ pub(crate) struct Process {
     /// In a container, the file of its program.
     pub(crate) program_file: Option<Ino>,
     /// The signal of which it has died, if the stepper has killed it for one.
-    pub(crate) fatal_signal: Option<c_int>,
+    pub(super) fatal_signal: Option<c_int>,
     /// What the program believes. The kernel would hide the files of an undumpable process from the stepper.
     pub(crate) is_dumpable: bool,
     pub(crate) limits: Limits,
@@ -71,7 +71,7 @@ pub(crate) struct Process {
     /// Whether a step has already ended before its exit.
     pub(crate) has_announced_exit: bool,
     /// If it leads a session whose terminal has hung up, the group that gets SIGHUP when it dies.
-    pub(crate) hung_up_group: Option<i32>,
+    pub(super) hung_up_group: Option<i32>,
     /// The slot of the thread whose vector registers are in the CPU instead of its context.
     pub(crate) loaded: Option<usize>,
     /// Otherwise the slot into which the guest has saved them, if it is known.
@@ -85,10 +85,10 @@ pub(crate) struct Process {
     pub(crate) sites: SortedMap<u64, u8>,
     /// The address of each patch, with the code before and after it.
     pub(crate) patches: Vec<(u64, [Vec<u8>; 2])>,
-    pub(crate) loops: Loops,
+    pub(super) loops: Loops,
     /// Whether its loader has yet to make a call.
     #[cfg_attr(target_arch = "aarch64", expect(dead_code, reason = "only x86-64 traps instructions"))]
-    pub(crate) is_loader_starting: bool,
+    pub(super) is_loader_starting: bool,
     /// The address below which `layout` puts its mappings.
     pub(crate) mapping_ceiling: u64,
 }

@@ -13,7 +13,7 @@ use crate::{CPUS, Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTO
 pub(crate) struct Private(pub(crate) PathBuf);
 
 /// Prepares the host's files, and returns the program with the real paths of its folder and its report file.
-pub(crate) fn with_real_paths(program: &Program, host: &Host, files: &Files) -> io::Result<Program> {
+pub(super) fn with_real_paths(program: &Program, host: &Host, files: &Files) -> io::Result<Program> {
     if program.host.is_none() {
         files.clear_memory()?;
     }

@@ -95,7 +95,7 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn send_sigio(&mut self, mode: Mode, cause: Cause) {
+    fn send_sigio(&mut self, mode: Mode, cause: Cause) {
         let Mode { async_number: Some(number), owner: Some((_, [kind, id])), signal, .. } = mode else {
             unreachable!("only such a channel sends signals")
         };
@@ -105,7 +105,7 @@ impl Kernel {
             Cause::Hangup => libc::POLLHUP | libc::POLLERR,
         };
         let info = match signal {
-            0 => Info::new(libc::SIGIO, libc::SI_KERNEL, [0; 4]),
+            0 => Info::new(libc::SIGIO, SI_KERNEL, [0; 4]),
             _ => Info::new(signal, cause as c_int, [band.into(), 0, number, 0]),
         };
         let receivers: Vec<_> = match kind {
@@ -151,7 +151,7 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn signal_group(&mut self, group: i32, signal: c_int) {
+    fn signal_group(&mut self, group: i32, signal: c_int) {
         for id in self.processes.members(group).collect::<Vec<_>>() {
             self.post(id, None, Info::new(signal, SI_KERNEL, [0; 4]));
         }

@@ -110,7 +110,7 @@ impl Handler {
     }
 
     /// Stopping a process is not supported, so those signals do nothing either.
-    pub(crate) fn ignores(self, signal: c_int) -> bool {
+    fn ignores(self, signal: c_int) -> bool {
         let is_harmless = (SIGCHLD..=libc::SIGURG).contains(&signal) || signal == libc::SIGWINCH;
         self.address == libc::SIG_IGN as u64 || self.address == 0 && is_harmless
     }
@@ -152,7 +152,7 @@ impl Signals {
         assert!(previous.is_none(), "process {id} exists already");
     }
 
-    pub(crate) fn remove_process(&mut self, id: i32) {
+    pub(super) fn remove_process(&mut self, id: i32) {
         assert!(self.threads.values().all(|thread| thread.process != id), "process {id} still has threads");
         self.processes.remove(&id);
     }
@@ -195,7 +195,7 @@ impl Signals {
     }
 
     /// Whether a process has declared that it will not wait for its children.
-    pub(crate) fn discards_zombies(&self, process: i32) -> bool {
+    pub(super) fn discards_zombies(&self, process: i32) -> bool {
         let handler = self.handler(process, SIGCHLD);
         handler.address == libc::SIG_IGN as u64 || handler.has(libc::SA_NOCLDWAIT)
     }
@@ -285,7 +285,7 @@ impl Signals {
         self.may_be_pending
     }
 
-    pub(crate) fn refresh(&mut self) {
+    pub(super) fn refresh(&mut self) {
         self.may_be_pending = self.threads.keys().any(|&slot| self.pending(slot) != 0);
     }
 
@@ -305,7 +305,7 @@ impl Signals {
         self.uses_sigio = true;
     }
 
-    pub(crate) fn uses_signal_files(&self) -> bool {
+    pub(super) fn uses_signal_files(&self) -> bool {
         self.uses_signal_files
     }
 
@@ -326,7 +326,7 @@ impl Signals {
         signals.map(move |signal| (signal, self.handler(self.threads[&slot].process, signal)))
     }
 
-    pub(crate) fn process_mut(&mut self, id: i32) -> &mut OfProcess {
+    fn process_mut(&mut self, id: i32) -> &mut OfProcess {
         self.processes.get_mut(&id).expect("the process is alive")
     }
 
@@ -363,7 +363,7 @@ impl Queue {
 /// The result of an interrupted call that may be restarted. The program never sees it.
 pub(crate) const RESTART: Errno = Errno(512);
 pub(crate) const AUTODISARM: u64 = 1 << 31;
-pub(crate) const FAULTS: [c_int; 6] =
+pub(super) const FAULTS: [c_int; 6] =
     [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGTRAP, libc::SIGSYS];
 const QUEUED_MAX: usize = 4096;
 

@@ -109,7 +109,7 @@ impl Storage {
         assert!(previous.is_none(), "process ids are not reused");
     }
 
-    pub(crate) fn remove_process(&mut self, id: i32) {
+    pub(super) fn remove_process(&mut self, id: i32) {
         self.users.remove(&id);
     }
 
@@ -134,7 +134,7 @@ impl Storage {
         user.has_changed = true;
     }
 
-    pub(crate) fn note_execution(&mut self, id: i32) {
+    pub(super) fn note_execution(&mut self, id: i32) {
         let user = self.user(id);
         user.is_stale |= user.has_changed;
     }
@@ -150,7 +150,7 @@ impl Storage {
         self.untold.extract_if(.., |descriptors| descriptors.contains(&(id, number))).count() > 0
     }
 
-    pub(crate) fn note_closing(&mut self, id: i32, numbers: &impl RangeBounds<u32>) {
+    pub(super) fn note_closing(&mut self, id: i32, numbers: &impl RangeBounds<u32>) {
         self.has_closed = true;
         self.untold.retain_mut(|descriptors| {
             descriptors.retain(|&(owner, number)| owner != id || !numbers.contains(&(number as u32)));
@@ -170,7 +170,7 @@ impl Storage {
     }
 
     /// The files that have been copied for writing since the last call, while they may have been open.
-    pub(crate) fn take_superseded(&mut self) -> Vec<Ino> {
+    pub(super) fn take_superseded(&mut self) -> Vec<Ino> {
         let new = self.files.table().superseded()[self.superseded..].to_vec();
         self.superseded += new.len();
         new

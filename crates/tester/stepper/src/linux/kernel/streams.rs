@@ -187,7 +187,7 @@ impl Streams {
         self.written_bytes > STEP_BYTES_MAX
     }
 
-    pub(crate) fn has_reports(&self) -> bool {
+    pub(super) fn has_reports(&self) -> bool {
         !self.reports.is_empty()
     }
 

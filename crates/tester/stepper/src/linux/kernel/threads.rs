@@ -219,7 +219,7 @@ impl Index<usize> for ThreadTable<'_> {
 
 impl State {
     /// Ends the `vfork` of a thread that a tracer has stopped meanwhile.
-    pub(crate) fn release_attached(&mut self, child: i32) {
+    pub(super) fn release_attached(&mut self, child: i32) {
         if let Self::Attached(attachment, before) = self
             && matches!(**before, Self::Vforked(awaited) if awaited == child)
         {

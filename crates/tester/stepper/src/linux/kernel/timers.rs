@@ -47,7 +47,7 @@ pub(crate) struct Event {
 
 #[derive(Clone, Copy)]
 pub(crate) struct Now {
-    pub(crate) virtual_ns: u64,
+    pub(super) virtual_ns: u64,
     pub(crate) cpu_ns: u64,
 }
 
@@ -82,7 +82,7 @@ impl Timers {
 
     /// Expires timers up to the first that has an effect. A POSIX timer has at most one signal pending, so it
     /// only counts an overrun unless its process `can_receive` another.
-    pub(crate) fn fire_next(&mut self, now: Now, can_receive: impl Fn(i32, Event) -> bool) -> Option<Expiry> {
+    pub(super) fn fire_next(&mut self, now: Now, can_receive: impl Fn(i32, Event) -> bool) -> Option<Expiry> {
         self.0.retain(|timer| !matches!(&timer.kind, Kind::File(file) if file.strong_count() == 0));
         for timer in &mut self.0 {
             let now_ns = timer.read_clock(now);
@@ -111,7 +111,7 @@ impl Timers {
     }
 
     /// A timerfd belongs to its descriptors, which other processes may have.
-    pub(crate) fn remove_process(&mut self, process: i32) {
+    pub(super) fn remove_process(&mut self, process: i32) {
         self.0.retain(|timer| timer.process != process || matches!(timer.kind, Kind::File(_)));
     }
 

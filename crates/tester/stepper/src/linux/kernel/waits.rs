@@ -88,7 +88,7 @@ impl Kernel {
         self.shared.step_end_ns.set(if self.is_step_over() { 0 } else { self.progress.step_end_ns });
     }
 
-    pub(crate) fn poll_kernel_files(&mut self) {
+    fn poll_kernel_files(&mut self) {
         let mut entries = Vec::new();
         for wait in self.tasks.values_mut().filter_map(Task::wait) {
             let before = entries.len();
@@ -147,7 +147,7 @@ impl Kernel {
     }
 
     /// Releases the threads of a tracer that has died.
-    pub(crate) fn detach_all(&mut self, tracer: i32) {
+    pub(super) fn detach_all(&mut self, tracer: i32) {
         let is_held = |state: &State| matches!(state, State::Attached(it, _) if it.tracer == tracer);
         while let Some((&slot, _)) = self.tasks.iter().find(|(_, task)| is_held(&task.state)) {
             self.detach(slot);

@@ -84,7 +84,7 @@ struct Pace {
 }
 
 impl Watchdog {
-    pub(crate) fn of_this_thread() -> Result<Rc<Self>, Error> {
+    pub(super) fn of_this_thread() -> Result<Rc<Self>, Error> {
         thread_local!(static CURRENT: RefCell<Weak<Watchdog>> = const { RefCell::new(Weak::new()) });
         if let Some(watchdog) = CURRENT.with_borrow(Weak::upgrade) {
             return Ok(watchdog);

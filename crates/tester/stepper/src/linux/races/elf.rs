@@ -63,7 +63,7 @@ pub(crate) fn lines(file: &File) -> Option<Lines> {
     Context::from_dwarf(dwarf(file)?).ok()
 }
 
-pub(crate) fn dwarf(file: &File) -> Option<gimli::Dwarf<Reader>> {
+pub(super) fn dwarf(file: &File) -> Option<gimli::Dwarf<Reader>> {
     let cache = ReadCache::new(file);
     let parsed = parse(&cache)?;
     let dwarf = gimli::Dwarf::load(|id| {
@@ -84,7 +84,7 @@ pub(crate) fn is_standard_source(path: &str) -> bool {
 
 /// Whether a source file belongs neither to a standard library nor to a dependency.
 #[cfg(target_arch = "x86_64")]
-pub(crate) fn is_users_source(path: &str) -> bool {
+pub(super) fn is_users_source(path: &str) -> bool {
     // A project may have a folder `include` too.
     let is_standard = is_standard_source(&path.replace("/include/", "/"));
     !is_standard && !OF_OTHERS.iter().any(|part| path.contains(part))

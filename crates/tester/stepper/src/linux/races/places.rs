@@ -47,7 +47,7 @@ use crate::shared::random::Random;
 use crate::{Focus, Notice};
 
 #[derive(Clone)]
-pub(crate) struct Places {
+pub(super) struct Places {
     kind: Kind,
     watch: Watch,
     /// How often they have been armed.
@@ -166,7 +166,7 @@ impl Places {
     }
 
     /// Call this when the running thread is held, so that the others trap at its place too.
-    pub(crate) fn keep(&mut self, tracee: Tracee) {
+    pub(super) fn keep(&mut self, tracee: Tracee) {
         self.watch.renew(tracee);
     }
 
@@ -187,7 +187,7 @@ impl Places {
         Originals(files.iter().map(|it| it.code.clone()).collect())
     }
 
-    pub(crate) fn exist(&self) -> bool {
+    pub(super) fn exist(&self) -> bool {
         matches!(self.kind, Kind::Compiled(_) | Kind::Interpreted(_))
     }
 

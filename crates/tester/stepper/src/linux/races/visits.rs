@@ -26,7 +26,7 @@ pub(crate) struct Interest {
     /// They are watched for so many visits. A large program would spend them all on its start, so it gets as
     /// many again once `second_start` of its functions have run.
     pub(crate) visits: u64,
-    pub(crate) second_start: u64,
+    pub(super) second_start: u64,
 }
 
 /// What a stop for SIGTRAP means.
@@ -48,7 +48,7 @@ pub(crate) struct Visit {
     /// Whether it is in an installed package of Python, which counts as own code for the schedule.
     pub(crate) is_in_package: bool,
     /// 0 for a rare place. It grows with the square root of the earlier visits.
-    pub(crate) familiarity: u64,
+    pub(super) familiarity: u64,
     /// If the place is one of an [`Interest`], the strategy and the address.
     pub(crate) watched: Option<(Strategy, u64)>,
     /// At a watched place, the memory that the instruction uses, or the first argument of its call.
@@ -56,14 +56,14 @@ pub(crate) struct Visit {
     /// The address and the value of the memory that the next instruction updates without a lock.
     pub(crate) update: Option<(u64, Vec<u8>)>,
     /// The memory that contains the GIL, if the thread has one.
-    pub(crate) gil: Range<u64>,
+    pub(super) gil: Range<u64>,
     /// How often the thread has woken another one since it was at the place.
     pub(crate) wakes: u8,
 }
 
 impl Visit {
     /// Whether the place is in the program's own code, and has hardly ever been reached.
-    pub(crate) fn is_rare(&self) -> bool {
+    pub(super) fn is_rare(&self) -> bool {
         self.is_own && self.familiarity == 0
     }
 }

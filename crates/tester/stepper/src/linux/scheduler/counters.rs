@@ -36,14 +36,14 @@ impl Instruction {
     }
 
     /// The memory that belongs to the thread's state here, although no register shows it.
-    pub(crate) fn hidden_state(&self) -> Option<i64> {
+    pub(super) fn hidden_state(&self) -> Option<i64> {
         self.value.filter(|_| self.operand.is_some_and(|it| it.access == Access::Computes))
     }
 }
 
 /// The counters of a loop whose other state repeats, or `None` if one of them may end it. `trace` has at
 /// least two rounds.
-pub(crate) fn of_idle_loop(trace: &[Instruction], period: usize) -> Option<Vec<Counter>> {
+pub(super) fn of_idle_loop(trace: &[Instruction], period: usize) -> Option<Vec<Counter>> {
     let trace = &trace[trace.len() - 2 * period..];
     let mut counters: Vec<Counter> = Vec::new();
     for (place, (first, second)) in trace.iter().zip(&trace[period..]).enumerate() {
@@ -70,7 +70,7 @@ pub(crate) fn of_idle_loop(trace: &[Instruction], period: usize) -> Option<Vec<C
 ///
 /// If the real clock has interrupted the thread, the distance must exceed the rounds that it can have made.
 /// Otherwise a short one serves the threads that wait for a counter to grow.
-pub(crate) fn skip_rounds(tracee: Tracee, counters: &[Counter], was_interrupted: bool) {
+pub(super) fn skip_rounds(tracee: Tracee, counters: &[Counter], was_interrupted: bool) {
     let leader = counters.iter().min_by_key(|it| it.operand.address);
     let Some((leader, value)) = leader.and_then(|it| Some((it, it.operand.read(tracee)?))) else { return };
     let distance: i64 = if was_interrupted { 1 << 32 } else { 1 << 16 };

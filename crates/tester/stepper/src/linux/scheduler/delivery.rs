@@ -19,7 +19,7 @@ impl Stepper {
     }
 
     /// Lets the running thread handle a fault. Blocking or ignoring its signal makes it fatal.
-    pub(crate) fn raise_fault(
+    pub(super) fn raise_fault(
         &mut self,
         tracee: Tracee,
         registers: user_regs_struct,
@@ -41,7 +41,7 @@ impl Stepper {
     }
 
     /// Ends a call. An interrupted one starts again if the handler asks for that.
-    pub(crate) fn return_from(&mut self, call: &Call, mut result: i64) -> Result<Turn, TraceError> {
+    pub(super) fn return_from(&mut self, call: &Call, mut result: i64) -> Result<Turn, TraceError> {
         if result == -i64::from(RESTART.0) {
             // This is decided first, because the signal's frame saves the registers with which the call goes
             // on.
@@ -55,7 +55,7 @@ impl Stepper {
     }
 
     /// Lets the running thread continue with these registers, after the handlers of its signals.
-    pub(crate) fn continue_at(
+    pub(super) fn continue_at(
         &mut self,
         tracee: Tracee,
         mut registers: user_regs_struct,

@@ -15,13 +15,13 @@ impl MemoryLimit {
         Self { bytes_max, next_sample: None }
     }
 
-    pub(crate) fn is_due(&mut self) -> bool {
+    pub(super) fn is_due(&mut self) -> bool {
         self.bytes_max.is_some()
             && *self.next_sample.get_or_insert_with(|| real_now() + INTERVAL) <= real_now()
     }
 
     /// The largest of these processes, if together they exceed the limit.
-    pub(crate) fn offender(&mut self, processes: impl Iterator<Item = Tracee>) -> Option<Tracee> {
+    pub(super) fn offender(&mut self, processes: impl Iterator<Item = Tracee>) -> Option<Tracee> {
         let bytes_max = self.bytes_max?;
         let now = real_now();
         let mut sizes: Vec<_> =

@@ -92,12 +92,12 @@ impl Probe {
 }
 
 impl Pursuit {
-    pub(crate) fn is_probing(&self) -> bool {
+    pub(super) fn is_probing(&self) -> bool {
         self.probe.is_some() || self.is_sampling
     }
 
     /// A thread that traps at a place has not been going round in the same state.
-    pub(crate) fn abandon_probe(&mut self) {
+    pub(super) fn abandon_probe(&mut self) {
         self.probe = None;
         self.is_stepping_over = false;
     }
@@ -135,7 +135,7 @@ impl Pursuit {
         self.probe.is_some() || self.is_stepping_over
     }
 
-    pub(crate) fn set_breakpoint(&mut self, tracee: Tracee) {
+    pub(super) fn set_breakpoint(&mut self, tracee: Tracee) {
         self.original = self.trap.as_ref().and_then(|&(point, _)| {
             tracee.read(point, BREAKPOINT.len()).ok().filter(|_| tracee.patch(point, BREAKPOINT).is_ok())
         });
@@ -153,7 +153,7 @@ impl Pursuit {
 
 impl Stepper {
     /// `is_due` says that the thread continues because it has been parked for long enough.
-    pub(crate) fn begin_pursuit(&mut self, is_parked: bool, is_due: bool) -> Pursuit {
+    pub(super) fn begin_pursuit(&mut self, is_parked: bool, is_due: bool) -> Pursuit {
         let tracee = self.kernel.task().tracee;
         let task = self.kernel.task_mut();
         task.spin.take_if(|spin| {
@@ -169,7 +169,7 @@ impl Stepper {
     }
 
     /// Notes that a thread has made a call. If it did so within its slice, it is probably done computing.
-    pub(crate) fn end_pursuit(&mut self, pursuit: &Pursuit) {
+    pub(super) fn end_pursuit(&mut self, pursuit: &Pursuit) {
         if pursuit.is_free {
             self.kernel.task_mut().spin.take_if(|spin| {
                 spin.misses += MISSES_MAX / 2;
@@ -184,7 +184,7 @@ impl Stepper {
     }
 
     /// Handles a stop for SIGTRAP, if the pursuit has caused it.
-    pub(crate) fn trapped(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Option<Turn> {
+    pub(super) fn trapped(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Option<Turn> {
         let mut registers = tracee.registers()?;
         let is_probed = pursuit.is_stepping_over
             || pursuit.probe.as_ref().is_some_and(|it| !matches!(it, Probe::FindingPause { .. }));
@@ -237,7 +237,7 @@ impl Stepper {
     }
 
     /// Handles a stop that the watchdog has caused.
-    pub(crate) fn interrupted(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Turn {
+    pub(super) fn interrupted(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Turn {
         let (Some(busy), Some(mut registers)) = (self.kernel.watchdog.interruption(), tracee.registers())
         else {
             return Turn::Continues;

@@ -128,7 +128,7 @@ impl Stepper {
     }
 
     /// Checks the limits that a program can reach without any call.
-    pub(crate) fn sample_usage(&mut self) {
+    pub(super) fn sample_usage(&mut self) {
         if !self.memory_limit.is_due() {
             return;
         }
@@ -140,7 +140,7 @@ impl Stepper {
     }
 
     /// Call this when all threads wait. Returns whether a wait on a socket may have ended.
-    pub(crate) fn await_bridges(&mut self) -> bool {
+    fn await_bridges(&mut self) -> bool {
         if self.kernel.copy_bridges() {
             return true;
         } else if !self.kernel.bridges.has_connections() {

@@ -40,7 +40,7 @@ impl Stepper {
     }
 
     /// The kernel hands its own signals over only while a process runs.
-    pub(crate) fn collect_kernel_signals(&mut self) {
+    pub(super) fn collect_kernel_signals(&mut self) {
         let tracees: Vec<_> =
             self.kernel.processes.tracees().filter(|it| it.status().pending_signals() != 0).collect();
         for tracee in tracees {

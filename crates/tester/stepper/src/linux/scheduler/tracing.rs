@@ -306,7 +306,7 @@ impl Stepper {
                 return Ok(Turn::Ends);
             }
             Ok(Action::Wait(mut wait)) => {
-                // The wait is checked before the turn ends, because a call that need not block keeps its turn.
+                // The wait is checked first, because a call that need not block keeps its turn.
                 wait.closes = self.kernel.descriptors.closes();
                 if let Some(wake) = self.wake_now(&mut wait) {
                     if wake == Wake::Timeout {
@@ -391,7 +391,7 @@ impl Stepper {
     }
 
     /// Looks at a stop of the running thread. Returns whether only the layout has needed it.
-    pub(crate) fn place_at_stop(&mut self, tracee: Tracee, status: c_int) -> Result<bool, TraceError> {
+    fn place_at_stop(&mut self, tracee: Tracee, status: c_int) -> Result<bool, TraceError> {
         if !*IS_RANDOM
             || status >> 16 != libc::PTRACE_EVENT_SECCOMP
             || tracee.event_message() != Some(filter::ONLY_PLACED.into())
@@ -418,7 +418,7 @@ impl Stepper {
     }
 
     /// Fails a call for which [`missing::is_watched`] holds, as the filter would have.
-    pub(crate) fn fail_probe(&mut self, call: &Call) {
+    fn fail_probe(&mut self, call: &Call) {
         self.on_call_entered(call);
         call.skip(-i64::from(ENOSYS));
         self.on_call_returns(call.tracee, -i64::from(ENOSYS));

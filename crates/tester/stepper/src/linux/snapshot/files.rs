@@ -313,7 +313,7 @@ impl<'a> Copier<'a> {
     }
 
     /// The copy of a timerfd that has been copied.
-    pub(super) fn timer(&self, original: *const Descriptor) -> Option<&Rc<Descriptor>> {
+    fn timer(&self, original: *const Descriptor) -> Option<&Rc<Descriptor>> {
         if let File::Timer(copy) = self.emulated.get(&(original as usize))? { Some(copy) } else { None }
     }
 

@@ -93,7 +93,7 @@ impl Syscall<'_> {
             }
             (F_GETOWN, _) => return Ok(Action::Return(encode_owner(owner).into())),
             (F_GETOWN_EX, _) => {
-                self.call.tracee.write(address, owner.map(c_int::to_ne_bytes).as_flattened())?
+                self.call.tracee.write(address, owner.map(c_int::to_ne_bytes).as_flattened())?;
             }
             // The placeholder has the right error.
             _ => return Ok(Action::Pass),

@@ -26,7 +26,7 @@ impl Syscall<'_> {
     }
 
     /// Maps new memory in place of a call, which gets the result.
-    pub(crate) fn map_instead(&mut self, length: u64, sharing: i32) -> Option<i64> {
+    pub(super) fn map_instead(&mut self, length: u64, sharing: i32) -> Option<i64> {
         let access = libc::PROT_READ | libc::PROT_WRITE;
         let arguments = [0, length, access as u64, (sharing | MAP_ANONYMOUS) as u64, u64::MAX, 0];
         self.kernel.run_instead(self.call, libc::SYS_mmap, self.kernel.placed(libc::SYS_mmap, arguments))

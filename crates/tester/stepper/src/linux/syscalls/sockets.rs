@@ -84,7 +84,7 @@ impl Syscall<'_> {
         let is_netlink = socket.family == AF_NETLINK;
         match operation {
             SocketOperation::ShowName if is_netlink => {
-                store(&netlink_address(self.kernel.ids.shown(self.call.process)))?
+                store(&netlink_address(self.kernel.ids.shown(self.call.process)))?;
             }
             _ if is_netlink => {}
             SocketOperation::Bind => {

@@ -255,7 +255,7 @@ impl Syscall<'_> {
             }
             TIOCGPTN if end.is_master => store(end.number)?,
             TIOCSPTLCK if end.is_master => {
-                end.terminal().is_unlocked = self.call.tracee.read_u32(argument)? == 0
+                end.terminal().is_unlocked = self.call.tracee.read_u32(argument)? == 0;
             }
             TIOCGPTPEER if end.is_master => {
                 return self.open_terminal(Device::Slave(end.number), argument as c_int);

@@ -142,7 +142,7 @@ pub(crate) fn shown_capabilities(kind: u64, value: u64) -> u64 {
 }
 
 /// Whether the auxiliary vector tells programs of a feature that the machine has in /proc/cpuinfo.
-pub(crate) fn shows_feature(name: &str) -> bool {
+pub(super) fn shows_feature(name: &str) -> bool {
     FEATURES.into_iter().any(|(kind, names)| {
         names.split(' ').position(|it| it == name).is_some_and(|bit| shown_capabilities(kind, 1 << bit) != 0)
     })
@@ -201,7 +201,7 @@ impl Kernel {
 
 pub(crate) static SHOWS_HARDWARE_RANDOM: LazyLock<bool> = LazyLock::new(|| false);
 /// Programs cannot read the CPU's model here, so it has the implementer that is reserved for software.
-pub(crate) const CPU_INFO: &str = "\
+pub(super) const CPU_INFO: &str = "\
     processor\t: #\n\
     model name\t: virtual\n\
     BogoMIPS\t: 2000.00\n\
@@ -225,13 +225,13 @@ const FEATURES: [(u64, &str); 2] = [
     ),
 ];
 pub(crate) const ELF_MACHINE: u64 = 183;
-pub(crate) const VDSO_VERSION: &str = "LINUX_2.6.39";
-pub(crate) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
+pub(super) const VDSO_VERSION: &str = "LINUX_2.6.39";
+pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
     ("__kernel_clock_gettime", entry::CLOCK_GETTIME),
     ("__kernel_gettimeofday", entry::GETTIMEOFDAY),
     ("__kernel_rt_sigreturn", entry::THIRD),
 ];
-pub(crate) const VDSO_CALLS: [(&str, &[u8]); 0] = [];
+pub(super) const VDSO_CALLS: [(&str, &[u8]); 0] = [];
 pub(crate) const TRAP_CALL_END: u64 = 12;
 pub(crate) const BREAKPOINT: (&[u8], u64) = (&[0, 0, 0x20, 0xd4], 0);
 /// There are neither holds nor coverage.

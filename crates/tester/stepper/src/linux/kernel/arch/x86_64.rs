@@ -115,7 +115,7 @@ pub(crate) fn values(registers: &user_regs_struct) -> Vec<u64> {
 
 /// The general register that instructions name by this number.
 #[rustfmt::skip]
-pub(crate) fn numbered(registers: &mut user_regs_struct, number: usize) -> &mut u64 {
+pub(super) fn numbered(registers: &mut user_regs_struct, number: usize) -> &mut u64 {
     let user_regs_struct {
         rax, rcx, rdx, rbx, rsp, rbp, rsi, rdi, r8, r9, r10, r11, r12, r13, r14, r15, ..
     } = registers;
@@ -247,7 +247,7 @@ impl Kernel {
 }
 
 /// A paragraph of /proc/cpuinfo. `#` is the CPU's number, `*` the count of CPUs, and `?` the real value.
-pub(crate) const CPU_INFO: &str = "\
+pub(super) const CPU_INFO: &str = "\
     processor\t: #\n\
     vendor_id\t: ?\n\
     cpu family\t: ?\n\
@@ -274,14 +274,14 @@ pub(crate) const CPU_INFO: &str = "\
     address sizes\t: ?\n\
     power management:\n";
 pub(crate) const ELF_MACHINE: u64 = 62;
-pub(crate) const VDSO_VERSION: &str = "LINUX_2.6";
-pub(crate) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
+pub(super) const VDSO_VERSION: &str = "LINUX_2.6";
+pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
     ("__vdso_clock_gettime", entry::CLOCK_GETTIME),
     ("__vdso_gettimeofday", entry::GETTIMEOFDAY),
     ("__vdso_time", entry::THIRD),
 ];
 /// Libraries such as rustix insist on this function. Its code is `mov eax, 309; syscall; ret`.
-pub(crate) const VDSO_CALLS: [(&str, &[u8]); 1] =
+pub(super) const VDSO_CALLS: [(&str, &[u8]); 1] =
     [("__vdso_getcpu", &[0xb8, 0x35, 1, 0, 0, 0x0f, 0x05, 0xc3])];
 /// The offset in the guest's trap after its system call.
 pub(crate) const TRAP_CALL_END: u64 = 10;

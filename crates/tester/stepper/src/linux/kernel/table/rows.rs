@@ -3,8 +3,7 @@
 //! 1. The name.
 //! 2. The number on x86-64 and on aarch64, or `_` if that architecture lacks the call.
 //! 3. A letter for each argument, which tells the [log](crate::linux::debug::call_log) how to show it. Most
-//! calls
-//!    that always fail have only `?`.
+//!    calls that always fail have only `?`.
 //!    - Numbers: `i` has 32 bits and `z` 64, `x` is flags, `m` a mode, `d` a folder's descriptor, `-` unused.
 //!    - Inputs: `s` is a string, `t` a `timespec` and `h` a `msghdr`. A buffer `b`, an array of `iovec` `v`
 //!      and a socket address `a` are followed by their lengths.

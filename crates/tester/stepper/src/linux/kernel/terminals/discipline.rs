@@ -55,16 +55,16 @@ impl Discipline {
     }
 
     /// Whether a read would find something, if only an end of file.
-    pub(crate) fn has_input(&self) -> bool {
+    pub(super) fn has_input(&self) -> bool {
         !self.input.is_empty() || !self.lengths.is_empty()
     }
 
     /// How much more the master may write.
-    pub(crate) fn input_room(&self) -> usize {
+    pub(super) fn input_room(&self) -> usize {
         QUEUE_BYTES.saturating_sub(self.input.len().max(self.lengths.len()))
     }
 
-    pub(crate) fn output_room(&self) -> usize {
+    pub(super) fn output_room(&self) -> usize {
         if self.is_stopped { 0 } else { QUEUE_BYTES.saturating_sub(self.output.len()) }
     }
 

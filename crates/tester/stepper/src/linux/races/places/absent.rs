@@ -14,7 +14,7 @@ use crate::shared::random::Random;
 use crate::{Focus, Notice};
 
 #[derive(Clone)]
-pub(crate) struct Places {
+pub(super) struct Places {
     has_told: bool,
 }
 
@@ -61,7 +61,7 @@ impl Places {
 
     pub(crate) fn note_use(&mut self, _: u64, _: bool) {}
 
-    pub(crate) fn keep(&mut self, _: Tracee) {}
+    pub(super) fn keep(&mut self, _: Tracee) {}
 
     pub(crate) fn release(&mut self, _: Tracee, _: u64) {}
 
@@ -70,7 +70,7 @@ impl Places {
         Originals
     }
 
-    pub(crate) fn exist(&self) -> bool {
+    pub(super) fn exist(&self) -> bool {
         false
     }
 

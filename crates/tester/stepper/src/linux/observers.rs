@@ -1,35 +1,37 @@
-//! The only interface between the emulated kernel and the parts that watch or steer a run: the holds of
-//! [`preemption`](super::preemption), the [`Probes`] of coverage, the debuggers' [`agents`],
-//! [`gdb`](super::gdb) and the [`call_log`](super::call_log).
+//! The only interface to the parts that watch or steer a run: the holds of
+//! [`preemption`](super::races::preemption), the [`Probes`] of coverage, the embedded [`debuggers`],
+//! [`gdb`](super::debug::gdb) and the [`call_log`](super::debug::call_log).
 //!
-//! The scheduler, the tracing loop and the handlers report [`events`], and ask [`Observers`] the questions in
-//! this file. They name no observer. The caller's [`controls`] also arrive here.
+//! The scheduler reports [`events`], and asks the questions in this file. The kernel and the handlers see
+//! only a trait, which [`kernel_events`] implements. The caller's [`controls`] also arrive here.
 //!
-//! Holds, agents and the log never see the [`Stepper`]. They get a [`ThreadTable`], and return what they need
-//! from the scheduler as a value. GDB is the exception, because it also takes and replays steps.
+//! Holds, embedded debuggers and the log never see the [`Stepper`](super::Stepper). They get a
+//! [`ThreadTable`], and return what they need from the scheduler as a value. GDB is the exception, because it
+//! also takes and replays steps.
 //!
 //! **Invariant.** An observer that is not in use takes no virtual time and draws no random number.
 
 mod controls;
 mod events;
+mod kernel_events;
 
-use super::Stepper;
-use super::agents::{self, Agents};
-use super::call_log::CallLog;
-use super::gdb::Debugging;
-use super::places::Probes;
-use super::preemption::Holds;
-use super::threads::ThreadTable;
+use super::debug::call_log::CallLog;
+use super::debug::debuggers::{self, Debuggers};
+use super::debug::gdb::Debugging;
+use super::kernel::threads::ThreadTable;
+use super::races::places::Probes;
+use super::races::preemption::Holds;
 use crate::host::call::Call;
+use crate::shared::random::Random;
 use crate::{Program, Step};
 
 pub(super) struct Observers {
     holds: Holds,
     probes: Probes,
-    agents: Agents,
+    debuggers: Debuggers,
     /// `None` unless `Program::logs_calls` is set.
     call_log: Option<CallLog>,
-    /// Only [`gdb`](super::gdb) can see inside.
+    /// Only [`gdb`](super::debug::gdb) can see inside.
     pub(super) debugging: Debugging,
 }
 
@@ -38,7 +40,7 @@ impl Observers {
         Self {
             holds: Holds::new(!program.seed),
             probes: Probes::default(),
-            agents: Agents::default(),
+            debuggers: Debuggers::default(),
             call_log: program.logs_calls.then(CallLog::default),
             debugging: Debugging::default(),
         }
@@ -49,7 +51,7 @@ impl Observers {
         Self {
             holds: self.holds.clone(),
             probes: self.probes.clone(),
-            agents: self.agents.duplicate(),
+            debuggers: self.debuggers.duplicate(),
             call_log: self.call_log.clone(),
             debugging: Debugging::default(),
         }
@@ -66,14 +68,9 @@ impl Observers {
         Step { holds, hold_count, calls, ..step }
     }
 
-    /// Whether a thread has been stopped between two instructions, or before its call returns.
-    pub(super) fn delays(&self, slot: usize) -> bool {
-        self.holds.is_held(slot)
-    }
-
     /// When the next thread is due.
     pub(super) fn next_due(&self, threads: ThreadTable<'_>) -> u64 {
-        if self.agents.is_steady() { self.agents.next_due(threads) } else { threads.shared.next_due() }
+        if self.debuggers.is_steady() { self.debuggers.next_due(threads) } else { threads.shared.next_due() }
     }
 
     /// Whether the guest must leave each choice of a thread to the stepper.
@@ -86,7 +83,7 @@ impl Observers {
         self.call_log.is_some()
             || self.debugging.is_tapped()
             || self.holds.may_hold_at_unlock(threads)
-            || self.agents.is_steady()
+            || self.debuggers.is_steady()
     }
 
     /// Whether the results of the calls that the kernel runs are wanted.
@@ -99,46 +96,26 @@ impl Observers {
         self.call_log.as_ref().is_some_and(|log| log.awaits_kernel(slot))
     }
 
-    /// Whether the program's code must not be patched.
-    pub(super) fn need_original_code(&self) -> bool {
-        self.debugging.is_tapped()
-    }
-
     /// Whether each change between two steps is kept for a replay.
     pub(super) fn need_inputs(&self) -> bool {
         self.debugging.is_tapped()
     }
 
-    /// Whether the program may open sockets even if it is no server.
-    pub(super) fn need_sockets(&self) -> bool {
-        self.agents.is_loaded()
-    }
-
-    /// Whether no time may pass in this step.
-    pub(super) fn freeze_time(&self) -> bool {
-        self.agents.is_serving()
-    }
-
     /// Whether the running thread makes a call only for a debugger, so that it must not change the schedule.
     pub(super) fn own_call(&self, threads: ThreadTable<'_>, call: &Call) -> bool {
         let is_on_file = matches!(call.number(), libc::SYS_openat | libc::SYS_close);
-        agents::is_request(call) || is_on_file && self.agents.is_importing_pdb(threads)
+        debuggers::is_request(call) || is_on_file && self.debuggers.is_importing_pdb(threads)
     }
 
-    /// Whether a thread works for a debugger, so that its output is no part of the run.
-    pub(super) fn own_thread(&self, slot: usize) -> bool {
-        self.agents.is_helper(slot)
+    /// Holds would disturb the steady schedule.
+    fn review_debuggers(&mut self, threads: ThreadTable<'_>, entropy: &mut Random) {
+        self.debuggers.review(threads, entropy);
+        self.holds.set_suspended(self.debuggers.is_steady());
     }
 
     /// The code under the breakpoints for holds, by process.
     #[cfg(feature = "gdb")]
-    pub(super) fn originals(&self) -> Vec<(i32, super::places::Originals)> {
+    pub(super) fn originals(&self) -> Vec<(i32, super::races::places::Originals)> {
         self.holds.originals()
-    }
-}
-
-impl Stepper {
-    fn observed(&mut self) -> (&mut Observers, ThreadTable<'_>) {
-        (&mut self.observers, ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current })
     }
 }

@@ -11,7 +11,7 @@ use libc::{EPOLL_CTL_ADD, EPOLL_CTL_DEL, EPOLLET, EPOLLONESHOT, POLLIN, POLLOUT,
 use super::{Table, number_in};
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
-use crate::linux::trace_error::TraceError;
+use crate::linux::kernel::trace_error::TraceError;
 use crate::shared::STATE;
 use crate::sys::{self, Descriptor, EpollEvent};
 
@@ -103,7 +103,7 @@ impl Stepper {
         process.write(STATE, &member.event.encode())?;
         let arguments =
             [member.set.ok_or(LOST_MEMBER)? as u64, operation as u64, member.descriptor.1 as u64, STATE];
-        self.inject(process, libc::SYS_epoll_ctl, &arguments).map(drop)
+        self.kernel.inject(process, libc::SYS_epoll_ctl, &arguments).map(drop)
     }
 }
 

@@ -20,10 +20,6 @@
 
 #[warn(missing_docs)]
 pub mod cli;
-#[macro_use]
-mod deprecated;
-#[cfg(feature = "full")]
-mod log_bench;
 mod registry;
 #[cfg(feature = "full")]
 mod scenarios;
@@ -31,13 +27,7 @@ mod scenarios;
 mod simulated;
 #[warn(missing_docs)]
 mod supported;
-mod unsupported;
 
-pub use self::supported::{agent, agents, member, rng, time, trace};
+pub use self::supported::{agent, agents, config, grid, member, rng, server, time, trace, wire};
 #[cfg(feature = "service")]
 pub use self::supported::{prelude, service, sim};
-#[cfg(feature = "full")]
-#[doc(hidden)]
-pub use self::unsupported::{bench, chaos, compute, maelstrom, store, talk};
-#[doc(hidden)]
-pub use self::unsupported::{config, embed, grid, reactor, seldom, server, text, wire};

@@ -37,7 +37,6 @@ impl Registry {
             .with::<ovid_labs::bayou::client::Client>("bayou-client")
             .with::<ovid_labs::chain::Chain>("chain")
             .with::<ovid_grid::talk_demo::Chat>("talk-demo")
-            .with_former_name("chat", "talk-demo")
             .with::<ovid_labs::commit::Commit>("commit")
             .with::<ovid_grid::dummy::Dummy>("dummy")
             .with::<ovid_gossip::daemon::Gossip>("gossip")

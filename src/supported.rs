@@ -38,8 +38,6 @@ pub mod agent {
     #[cfg(feature = "service")]
     #[doc(inline)]
     pub use ovid_agent::{Database, SqlStatement, SqlTransaction, SqlValue};
-    #[doc(hidden)]
-    pub use ovid_agent::{Inward, Look, Looked, Outward};
 
     #[doc(inline)]
     pub use crate::registry::Registry;
@@ -77,9 +75,6 @@ pub mod prelude {
 
 /// Wrappers that add a capability to an agent of your own.
 pub mod agents {
-    #[doc(hidden)]
-    pub use crate::unsupported::agents::*;
-
     /// Runs any agent on an overlay network. The agent can then reach thousands of other agents while
     /// connecting to only a few.
     pub mod overlaid {
@@ -87,16 +82,51 @@ pub mod agents {
         pub use ovid_overlay::overlaid::Overlaid;
     }
 
+    /// The types in the [`Options`](crate::member::Options) of an overlay.
+    pub mod overlay {
+        #[doc(inline)]
+        pub use ovid_overlay::{Dialect, OptionsError};
+    }
+
     /// Partitions a service into shards by the keys in its messages, and moves keys between shards without
     /// interrupting clients.
     pub mod shard {
-        #[doc(hidden)]
-        pub use ovid_log::shard::{
-            BatchSize, Control, Misfit, MoveHistory, Parcel, Progress, Shard, ShardMessage,
-        };
         #[doc(inline)]
         pub use ovid_log::shard::{Divisible, division};
     }
+}
+
+/// Configurations, which place agents in boxes and connect them.
+pub mod config {
+    #[doc(inline)]
+    pub use ovid_server::config::{AgentId, BoxSettings, Configuration, Entry, Finding, Format};
+
+    #[doc(inline)]
+    pub use crate::registry::read;
+}
+
+/// The addresses of servers.
+pub mod grid {
+    #[doc(inline)]
+    pub use ovid_agent::grid::{BoxAddress, BoxAddressError, Grid, GridError, ServerId};
+}
+
+/// The settings and the status of a server, for simulations of entire servers.
+pub mod server {
+    #[doc(inline)]
+    pub use ovid_server::server::{
+        ExperimentSetup, LinkSettings, OverlaySetup, PeerState, PeerStatus, PortKind, ReplyFraming, Server,
+        Settings, Status,
+    };
+
+    #[doc(inline)]
+    pub use crate::registry::BoxSetup;
+}
+
+/// The batches in which an [`Input`](crate::agent::Input) delivers messages and frames.
+pub mod wire {
+    #[doc(inline)]
+    pub use ovid_agent::wire::{FrameTooLong, LengthFrames, Messages};
 }
 
 /// Time as nanoseconds since the host started. Nothing here reads a clock; the host passes the time in.
@@ -133,8 +163,6 @@ pub mod sim {
         RequestId, Scenario, SentRequest, Service, Settings, Severity, ShortestPath, Shrunk, UNDECIDED,
         Violation, World, parse_faults, replay_command, run_safely, run_service, scramble, shrink, validate,
     };
-    #[doc(hidden)]
-    pub use ovid_sim::{Heard, Said, Told, Wrong};
 
     #[cfg(feature = "full")]
     #[doc(inline)]

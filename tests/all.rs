@@ -5,6 +5,8 @@
 //! To run a subset, name a module: `cargo test --test all core::links`.
 
 #[cfg(feature = "full")]
+mod api;
+#[cfg(feature = "full")]
 mod command_line;
 #[cfg(feature = "full")]
 mod configs;
@@ -16,8 +18,6 @@ mod daemons;
 #[cfg(feature = "full")]
 mod log;
 mod python;
-#[cfg(feature = "full")]
-mod released;
 #[cfg(feature = "full")]
 mod sim;
 #[expect(dead_code, unused_imports, reason = "some helpers are only for the system tests")]

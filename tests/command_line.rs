@@ -55,10 +55,8 @@ fn a_guess_points_to_the_right_command() {
 #[test]
 fn aliases_reach_their_commands() {
     for (line, part) in [
-        ("glomers test --help", "--workload"),
         ("gossip agent --help", "--event-handler"),
         ("herd serve --help", "--follow"),
-        ("grid start --help", "[default: grid.json]"),
         ("sim chat --steps 1", "messenger"),
         ("sim gossip --steps 1", "`ovid sim gossip-daemon` tests the daemon"),
     ] {

@@ -12,8 +12,10 @@ use ovid::agent::{
     AgentBytes, Commands, Dest, ErasedAgent, Index, Input, Outbox, Output, Peer, Port, Registry, Request,
     Session, Setup, Taken,
 };
-use ovid::config::{self, AgentId, Configuration, Format, LOG_ATTR};
+use ovid::config;
+use ovid::config::{AgentId, Configuration, Format};
 use ovid::time::Time;
+use ovid_server::config::LOG_ATTR;
 
 use crate::support::{Finished, Run, ovid, root, temp_dir};
 
@@ -289,14 +291,4 @@ fn a_configuration_can_be_saved_in_many_encodings_and_formats() {
         (printed.trim_end(), status),
         ("ovid: cannot read the configuration empty.json: it is empty, or has only comments", Some(2))
     );
-}
-
-#[test]
-fn the_demo_agent_accepts_its_former_type_name() {
-    let text = fs::read_to_string(folder().join("chat.json")).expect("an example");
-    let former = text.replace("talk-demo", "chat");
-    let configuration = config::read(&former, Format::Json, &Registry::builtin()).expect("valid");
-    let mut host = Host::of(configuration);
-    assert_eq!(host.index("alice"), 0);
-    host.run();
 }

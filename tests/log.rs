@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use ovid::agent::{Applied, Entry, Index, Row, Term, Write};
-use ovid::store::LogStore;
+use ovid_store::LogStore;
 use tempfile::TempDir;
 
 use crate::support::{Finished, Run, ovid, temp_dir, wait_until};

@@ -11,7 +11,7 @@ pub(super) enum Command {
     #[command(flatten)]
     Course(CourseCommand),
     /// Test a Gossip Glomers (Maelstrom) node, without a JVM.
-    #[command(subcommand, alias = "glomers")]
+    #[command(subcommand)]
     Maelstrom(ovid_maelstrom::cli::MaelstromCommand),
     /// Test any distributed system in virtual time, with fault injection.
     ///

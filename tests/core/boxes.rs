@@ -6,10 +6,12 @@ use ovid::agent::{
     Agent, Audience, Configure, Input, Mistake, Outbox, RangeScan, Registry, Request, Setup, Text,
 };
 use ovid::config::{self, Configuration, Format};
-use ovid::grid::{BoxAddress, LINK_BASE_DEFAULT};
-use ovid::server::{BoxStatus, ExperimentSetup, PortKind, Server};
+use ovid::grid::BoxAddress;
+use ovid::server::{ExperimentSetup, PortKind, Server};
 use ovid::sim::servers::{ServerWorld, Visitor, boxes};
 use ovid::time::Time;
+use ovid_agent::grid::LINK_BASE_DEFAULT;
+use ovid_server::server::BoxStatus;
 
 use crate::core::world::World;
 

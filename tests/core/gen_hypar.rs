@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use ovid::agents::overlay::Dialect;
 use ovid::rng::Rng;
-use ovid::server::{Action, ConnId, OverlaySetup, PortKind, Server};
+use ovid::server::{OverlaySetup, PortKind, Server};
 use ovid::sim::servers::overlay_lab;
 use ovid::time::Time;
-use ovid::wire::{HyparCutter, HyparFrame};
+use ovid_agent::wire::{HyparCutter, HyparFrame};
+use ovid_server::server::{Action, ConnId};
 
 use crate::core::world::World;
 

@@ -9,8 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use ovid::agent::{DRAINED_BYTES, Done, QUEUE_BYTES_MAX, Registry};
 use ovid::rng::Rng;
-use ovid::server::{Action, BoxStatus, ConnId, ListenerId, PortKind, Server, WorkId};
+use ovid::server::{PortKind, Server};
 use ovid::time::Time;
+use ovid_server::server::{Action, BoxStatus, ConnId, ListenerId, WorkId};
 use proptest::prelude::*;
 
 use self::doorkeeper::{Doorkeeper, frame};
@@ -70,7 +71,7 @@ impl Host {
     /// Takes all bytes in the send queue of a connection.
     fn sent(&mut self, conn: ConnId) -> Vec<u8> {
         let mut bytes = Vec::new();
-        while let Some(part) = self.server.outgoing(conn).and_then(ovid::server::OutQueue::front) {
+        while let Some(part) = self.server.outgoing(conn).and_then(ovid_server::server::OutQueue::front) {
             bytes.extend_from_slice(&part);
             self.server.wrote(conn, part.len(), self.now);
         }
@@ -444,7 +445,7 @@ fn the_result_of_work_is_reported_with_the_agents_token() {
     host.command("hash");
     let actions = host.take_actions();
     let [Action::Compute { id, work }] = &actions[..] else { panic!("{actions:?}") };
-    let (id, done) = (*id, ovid::compute::compute(work));
+    let (id, done) = (*id, ovid_agent::compute::compute(work));
     assert!(host.output().is_empty());
     host.server.computed(WorkId(id.0 + 1), done.clone(), host.now);
     host.server.computed(id, done, host.now);

@@ -5,13 +5,12 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use ovid::agent::Wire;
-use ovid::agents::overlay::{
-    Blob, BroadcastMessage, Control, Message, MessageId, PlumtreeMessage, ServiceMessage,
-};
 use ovid::grid::BoxAddress;
-use ovid::server::{Action, ConnId, OutQueue, OverlayStatus, PortKind, Server};
+use ovid::server::{PortKind, Server};
 use ovid::sim::servers::{Visitor, overlay_lab};
 use ovid::time::Time;
+use ovid_overlay::{Blob, BroadcastMessage, Control, Message, MessageId, PlumtreeMessage, ServiceMessage};
+use ovid_server::server::{Action, ConnId, OutQueue, OverlayStatus};
 use sha2::{Digest, Sha256};
 
 use crate::core::world::World;

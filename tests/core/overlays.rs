@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use ovid::agent::{Agent, Configure, Input, Mistake, Outbox, Registry, Setup, Text};
 use ovid::config::{self, Format};
-use ovid::server::{BoxStatus, PortKind};
+use ovid::server::PortKind;
 use ovid::sim::servers::{ServerWorld, Streams, Visitor, box_addresses, boxes};
 use ovid::time::Time;
+use ovid_server::server::BoxStatus;
 
 /// An agent that broadcasts its commands on its overlay, and prints the broadcasts of the others.
 struct Caller;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use ovid::agent::{Index, Recovered};
-use ovid::server::{Action, ConnId, LogId, PortKind, Server};
+use ovid::server::{PortKind, Server};
 use ovid::time::Time;
+use ovid_server::server::{Action, ConnId, LogId};
 
 use crate::core::boxes::{address, attach, box_of, lines, read, relays, start, status};
 use crate::core::world::World;
@@ -34,7 +35,7 @@ impl SingleBox {
 
     fn lines(&mut self, conn: ConnId) -> Vec<String> {
         let mut bytes = Vec::new();
-        while let Some(part) = self.server.outgoing(conn).and_then(ovid::server::OutQueue::front) {
+        while let Some(part) = self.server.outgoing(conn).and_then(ovid_server::server::OutQueue::front) {
             bytes.extend_from_slice(&part);
             self.server.wrote(conn, part.len(), self.now);
         }

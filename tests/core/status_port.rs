@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use ovid::agent::{Exchange, HttpRequest, HttpResponse};
-use ovid::server::{Action, BoxStatus, ListenerId, PeerState, PortKind, Server};
+use ovid::server::{PeerState, PortKind, Server};
 use ovid::time::Time;
+use ovid_server::server::{Action, BoxStatus, ListenerId};
 use serde_json::Value;
 
 use crate::core::boxes::{box_of, read, relays, start, status};
@@ -102,7 +103,7 @@ impl Host {
         let control = self.server.accepted(PortKind::Masters, self.now);
         self.server.received(control, format!("{line}\n").as_bytes(), self.now);
         let answer =
-            self.server.outgoing(control).and_then(ovid::server::OutQueue::front).expect("an answer");
+            self.server.outgoing(control).and_then(ovid_server::server::OutQueue::front).expect("an answer");
         let answer = String::from_utf8(answer.to_vec()).expect("UTF-8");
         self.server.failed(control, "gone", self.now);
         answer.trim_end().to_owned()

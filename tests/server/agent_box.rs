@@ -7,8 +7,9 @@ use std::time::Duration;
 use ovid::agent::Registry;
 use ovid::config::{self, Format};
 use ovid::grid::BoxAddress;
-use ovid::reactor::{Credentials, End, ListenAddresses, Reactor};
-use ovid::server::{BoxSetup, ExperimentSetup, LinkSettings, ReplyFraming, Roster, Server, Settings};
+use ovid::server::{BoxSetup, ExperimentSetup, LinkSettings, ReplyFraming, Server, Settings};
+use ovid_server::reactor::{Credentials, End, ListenAddresses, Reactor};
+use ovid_server::server::Roster;
 
 use crate::support::{Master, free_ports, localhost, wait_for};
 

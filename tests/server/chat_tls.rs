@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ovid::reactor::Trust;
-use ovid::talk::{Line, user_route};
-use ovid::wire::proto::ErrorCode;
-use ovid::wire::proto::route::Payload;
-use ovid::wire::proto::user::Action;
+use ovid_chat::blocking::{Line, user_route};
+use ovid_chat::proto::ErrorCode;
+use ovid_chat::proto::route::Payload;
+use ovid_chat::proto::user::Action;
+use ovid_server::reactor::Trust;
 use tempfile::TempDir;
 
 use crate::server::chat::{chat, demonstrate};

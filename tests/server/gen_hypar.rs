@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream};
 
-use ovid::wire::{HYPAR_OPENER, HyparCutter, HyparFrame};
+use ovid_agent::wire::{HYPAR_OPENER, HyparCutter, HyparFrame};
 
 use crate::support::grid::TestGrid;
 use crate::support::{LIMIT, Run, localhost, wait_until};

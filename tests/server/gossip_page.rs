@@ -4,12 +4,12 @@
 use std::net::SocketAddr;
 
 use ovid::agent::{Agent, HttpResponse, HttpSettings, Input, NetworkEvent, NoMessage, Outbox, PortId};
-use ovid::agents::gossip::coordinate::Coordinate;
-use ovid::agents::gossip::directory::Directory;
-use ovid::agents::gossip::model::{Check, Event, Member, MemberState, Service, Status};
-use ovid::agents::gossip::page::{Page, choices};
-use ovid::embed::Embedded;
 use ovid::time::Time;
+use ovid_gossip::daemon::coordinate::Coordinate;
+use ovid_gossip::daemon::directory::Directory;
+use ovid_gossip::daemon::model::{Check, Event, Member, MemberState, Service, Status};
+use ovid_gossip::daemon::page::{Page, choices};
+use ovid_server::embed::Embedded;
 use serde_json::Value;
 
 use crate::support::browser::{Browser, browser};

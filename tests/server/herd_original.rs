@@ -65,7 +65,7 @@ impl Herd {
     fn start_node(&mut self, host: u8, groups: &[&str]) {
         let attrs = serde_json::json!({
             "at": self.address(host, NODE),
-            "identity": ovid::agents::herd::person::seed_letters([host; 32]),
+            "identity": ovid_herd::groups::person::seed_letters([host; 32]),
             "nick": format!("n{host}"),
             "puzzle_bits": 0,
             "follow": groups,

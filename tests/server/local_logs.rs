@@ -3,7 +3,7 @@
 use std::fs;
 
 use ovid::agent::Index;
-use ovid::store::encode;
+use ovid_store::encode;
 
 use crate::server::boxes::{Boxes, KVS};
 use crate::support::{Finished, wait_for, wait_until};

@@ -1,6 +1,6 @@
 //! Tests chat servers as processes: the leader is killed while many messages are in flight.
 
-use ovid::wire::proto::{History, MessagesRequest, Position, Route, messages_request, route};
+use ovid_chat::proto::{History, MessagesRequest, Position, Route, messages_request, route};
 
 use crate::server::boxes::Boxes;
 use crate::server::chat::client::{Client, Received, messages_of, post, texts};

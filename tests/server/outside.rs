@@ -10,8 +10,8 @@ use ovid::agent::{
     Agent, Carries, Configure, Done, HostCommand, Input, Mistake, NetworkEvent, NetworkRequest, NoMessage,
     Outbox, PasswordCost, PortId, Registry, Secret, Setup, Work,
 };
-use ovid::reactor::Credentials;
 use ovid::time::Time;
+use ovid_server::reactor::Credentials;
 
 use crate::server::agent_box::AgentBox;
 use crate::support::{Master, connect, in_own_process, localhost, temp_dir, wait_until};

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ovid::config::TlsSettings;
-use ovid::reactor::Credentials;
+use ovid_server::config::TlsSettings;
+use ovid_server::reactor::Credentials;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use ovid::agent::{Applied, Entry, Index, Row, Term, Write};
-use ovid::store::LogStore;
+use ovid_store::LogStore;
 
 use crate::server::boxes::Boxes;
 use crate::support::{Console, Run, loopback_network, ovid, temp_dir, wait_for};

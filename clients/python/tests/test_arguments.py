@@ -34,7 +34,7 @@ class Both(unittest.TestCase):
         del blocking["timeout"]
         self.assertEqual(blocking, asynchronous)
 
-    def test_acknowledge_may_still_be_the_first_argument_of_messages(self) -> None:
+    def test_a_message_that_is_not_acknowledged_arrives_again(self) -> None:
         async def run(servers: list[str]) -> list[str]:
             async with (
                 AsyncClient("ann", "secret", servers) as ann,
@@ -43,7 +43,7 @@ class Both(unittest.TestCase):
                 await ann.register()
                 await bob.register()
                 await ann.send("bob", "hello")
-                async for _ in bob.messages(False):
+                async for _ in bob.messages(acknowledge=False):
                     break
             async with AsyncClient("bob", "secret", servers) as bob:
                 return [message.text async for message in bob.messages(0.2)]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ovid::wire::proto::{ErrorCode, Group, Route, group, route, user};
+use ovid_chat::proto::{ErrorCode, Group, Route, group, route, user};
 use serde_json::json;
 
 use super::chat;

@@ -4,7 +4,7 @@ mod connections;
 mod database;
 mod writers;
 
-use ovid::wire::proto::{MessagesRequest, Route, SearchRequest, route};
+use ovid_chat::proto::{MessagesRequest, Route, SearchRequest, route};
 use serde_json::json;
 
 use self::database::{PASSWORD, Postgres};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::thread;
 
-use ovid::wire::proto::{ErrorCode, Route, user};
+use ovid_chat::proto::{ErrorCode, Route, user};
 use serde_json::json;
 
 use super::client::{Client, Received, is_done, post, refusal, texts, user_route};
@@ -142,7 +142,7 @@ fn a_user_registered_on_one_server_exists_on_all() {
             let answer = client.ask(register("ann")).expect("the server is running");
             assert_eq!(refusal(&answer), Some(ErrorCode::NameTaken), "on {number}");
             let mut wrong = access("ann");
-            if let Some(ovid::wire::proto::route::Payload::User(user)) = &mut wrong.payload {
+            if let Some(ovid_chat::proto::route::Payload::User(user)) = &mut wrong.payload {
                 user.password = Some("a guess".into());
             }
             let answer = client.ask(wrong).expect("the server is running");

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use ovid::wire::LengthCutter;
-use ovid::wire::proto::{
+use ovid_agent::wire::LengthCutter;
+use ovid_chat::proto::{
     ConversationsRequest, ErrorCode, Login, Message, Position, Response, Route, User, message, put_frame,
     route, user,
 };

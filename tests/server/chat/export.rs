@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::Duration;
 
-use ovid::wire::proto::{ErrorCode, Group, Message, Response, Route, group, message, put_frame, route, user};
+use ovid_chat::proto::{ErrorCode, Group, Message, Response, Route, group, message, put_frame, route, user};
 use prost::Message as _;
 use serde_json::{Value, json};
 

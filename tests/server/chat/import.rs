@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use ovid::wire::proto::{route, user};
+use ovid_chat::proto::{route, user};
 use serde_json::Value;
 
 use super::chat;

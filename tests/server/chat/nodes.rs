@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use ovid::wire::proto::network_discovery_packet::{Mode, Sender};
-use ovid::wire::proto::route::{Path, Payload};
-use ovid::wire::proto::{NetworkDiscoveryPacket, Route};
+use ovid_chat::proto::network_discovery_packet::{Mode, Sender};
+use ovid_chat::proto::route::{Path, Payload};
+use ovid_chat::proto::{NetworkDiscoveryPacket, Route};
 use prost::Message as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;

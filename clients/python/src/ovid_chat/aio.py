@@ -209,9 +209,6 @@ class AsyncClient:
         A message counts as read when the next one is asked for; without `acknowledge`, when `acknowledge` is called.
         Raises `Untrusted`, or another `Unreachable`, when no server can be used any more, and `WrongPassword` when none
         lets the user in: the password was changed elsewhere."""
-        if isinstance(timeout, bool):
-            # `acknowledge` was the first argument once.
-            timeout, acknowledge = None, timeout
         await self.log_in()
         while True:
             try:

@@ -20,7 +20,6 @@ mod commands;
 #[cfg_attr(not(feature = "full"), path = "compute/absent.rs")]
 pub mod compute;
 pub mod cpu_limit;
-mod deprecated;
 pub mod digest;
 mod division;
 mod erased;
@@ -75,12 +74,6 @@ pub use self::input::{Epoch, Index, Input, Refusal, Why};
 pub use self::log_status::{LogMember, LogStatus};
 pub use self::message::{JsonMessage, NoMessage, Text, Wire, WireError};
 pub use self::outbox::{Audience, Dest, Outbox, Output};
-/// The former name of [`NetworkEvent`].
-#[doc(hidden)]
-pub use self::outside::NetworkEvent as Inward;
-/// The former name of [`NetworkRequest`], which programs of version 0.1 use.
-#[doc(hidden)]
-pub use self::outside::NetworkRequest as Outward;
 pub use self::outside::{
     Carries, Conn, DRAINED_BYTES, Framing, NetworkEvent, NetworkRequest, Opening, PortId, QUEUE_BYTES_MAX,
     Stream, StreamLines,
@@ -91,12 +84,6 @@ pub use self::secrets::SecretText;
 pub use self::setup::{Attrs, Configure, LogKeeper, Mistake, Setup};
 #[cfg(feature = "service")]
 pub use self::sql::{Database, SqlStatement, SqlTransaction, SqlValue};
-/// The former name of [`RangeRows`].
-#[doc(hidden)]
-pub use self::storage::RangeRows as Looked;
-/// The former name of [`RangeScan`].
-#[doc(hidden)]
-pub use self::storage::RangeScan as Look;
 pub use self::storage::{
     Applied, DiskSpace, Entry, Found, Lsn, RECORD_BYTES_MAX, RangeRows, RangeScan, Read, Recovered, Row,
     Term, Write,

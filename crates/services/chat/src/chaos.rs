@@ -57,11 +57,6 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
     run_with_faults(engine, None, options, progress)
 }
 
-/// Like [`run`], but with a single cluster of `shards` shards.
-pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_with_faults(&mut Engine::default(), Some(shards), options, progress)
-}
-
 pub(crate) fn run_with_faults(
     engine: &mut Engine,
     shards: Option<u32>,

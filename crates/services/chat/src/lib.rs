@@ -10,7 +10,6 @@ pub mod bench;
 pub mod blocking;
 pub mod chaos;
 pub mod cli;
-mod deprecated;
 mod export;
 pub mod proto;
 pub mod service;

@@ -51,7 +51,6 @@ enum Command {
     /// Run one box of a configuration (a server process that hosts agents)
     Run(RunArgs),
     /// Run all boxes of a configuration that belong to this machine, and show their state
-    #[command(alias = "start")]
     Up(up::UpArgs),
     /// Show the status of the running boxes of a configuration
     Status(status::StatusArgs),

@@ -12,7 +12,6 @@
 //! | `/help` | lists these commands |
 //! | anything else | is sent to the application; `//help` is sent as `/help` |
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 
@@ -164,12 +163,6 @@ impl History {
         }
         text
     }
-}
-
-/// Escapes characters that could control a terminal.
-#[deprecated = "use ovid::text::printable"]
-pub fn printable(text: &str) -> Cow<'_, str> {
-    text::printable(text, "\t")
 }
 
 #[cfg(test)]

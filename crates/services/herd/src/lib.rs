@@ -4,7 +4,6 @@
 pub mod bench;
 pub mod chaos;
 pub mod cli;
-mod deprecated;
 pub mod dht;
 pub mod groups;
 pub mod original;

@@ -54,10 +54,6 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
 
 /// Like [`run`], but the store grows from one shard to `shards` during the run, and its replicas move between
 /// servers.
-pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_sharded_on(&mut Engine::default(), options, shards, progress)
-}
-
 pub(crate) fn run_sharded_on(
     engine: &mut Engine,
     options: &Options,

@@ -45,7 +45,6 @@ pub mod chaos;
 pub mod cli;
 mod client;
 mod command;
-mod deprecated;
 mod division;
 #[cfg(test)]
 mod front_tests;

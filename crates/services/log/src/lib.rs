@@ -9,7 +9,6 @@
 
 #![cfg_attr(not(feature = "service"), allow(dead_code, reason = "a lab uses only a part of some modules"))]
 
-mod deprecated;
 pub mod front;
 #[cfg(feature = "service")]
 pub mod jetstream;

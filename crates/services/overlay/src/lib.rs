@@ -18,7 +18,6 @@
 //! join an overlay.
 
 mod broadcast;
-pub mod deprecated;
 mod flood;
 #[cfg(feature = "full")]
 pub mod gossip_scenario;

@@ -40,7 +40,6 @@ pub mod backup;
 pub mod chatroom;
 pub mod cli;
 pub mod config;
-mod deprecated;
 pub mod embed;
 #[warn(missing_docs)]
 pub mod member;

@@ -80,10 +80,6 @@ pub enum PortKind {
     Console,
 }
 
-/// The former name of [`PortKind`].
-#[doc(hidden)]
-pub use self::PortKind as Door;
-
 /// One server of a grid.
 #[derive(Debug)]
 pub struct Server {

@@ -43,8 +43,3 @@ pub use self::world::{
     HttpReply, LinkState, OUTSIDE, OutsideEvent, PartitionId, ReceivedCommand, RequestId, SentRequest,
     Settings, World,
 };
-/// The former names of four types, kept for compatibility.
-#[doc(no_inline)]
-pub use self::world::{
-    Announcement as Said, BrokenRule as Wrong, CommandOutcome as Heard, ReceivedCommand as Told,
-};

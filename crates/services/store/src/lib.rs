@@ -34,7 +34,6 @@
 
 mod capacity;
 mod copy_on_write;
-mod deprecated;
 mod error;
 mod files;
 mod frames;

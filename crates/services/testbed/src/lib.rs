@@ -8,6 +8,4 @@ pub mod bench;
 pub mod chaos;
 pub mod cli;
 #[cfg(feature = "full")]
-mod deprecated;
-#[cfg(feature = "full")]
 pub mod sim;

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use ovid::agent::{SqlStatement, SqlTransaction, SqlValue};
-use ovid::reactor::SqlConnection;
+use ovid_server::reactor::SqlConnection;
 
 use super::database::{PASSWORD, Postgres};
 use crate::support::{LIMIT, free_ports, wait_until};

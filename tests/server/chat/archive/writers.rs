@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use ovid::agent::{Agent, Attrs, Configure, Done, Index, Input, Outbox, Output, Row, Setup, Work};
-use ovid::agents::messenger::{
+use ovid::rng::Rng;
+use ovid::time::Time;
+use ovid_chat::service::{
     ClusterKey, Command, ConversationId, Effect, Kind, Messenger, MessengerMessage, Outcome, Place, Record,
     Sequence, State, Stored, Target, UserId,
 };
-use ovid::reactor::SqlConnection;
-use ovid::rng::Rng;
-use ovid::time::Time;
+use ovid_server::reactor::SqlConnection;
 use serde_json::json;
 
 use super::database::Postgres;

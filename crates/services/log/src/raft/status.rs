@@ -22,8 +22,6 @@ impl Counters {
         vec![
             ("elections", counters.elections),
             ("leaderships", counters.leaderships),
-            // The former name of `leaderships`, which users' programs may still read.
-            ("reigns", counters.leaderships),
             ("appends", counters.appends),
             ("entries", counters.entries),
             ("rejected", counters.rejected),

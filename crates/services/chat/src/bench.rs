@@ -11,7 +11,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
-pub mod archive;
+pub(crate) mod archive;
 mod clusters;
 mod crowd;
 pub mod log;
@@ -68,7 +68,7 @@ pub struct Options {
 }
 
 /// Measures the chat.
-pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     let setup =
         Setup { systems: Vec::new(), servers: vec![options.servers], repeats: options.repeats, ports };
     let mut report = Report::new("chat", &setup, json!(options), &["figure", "median (smallest..largest)"]);

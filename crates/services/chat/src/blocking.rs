@@ -22,7 +22,7 @@ use ovid_server::reactor::Trust;
 
 pub use self::line::{Line, user_route};
 use crate::proto::Route;
-pub use crate::service::client::{
+pub(crate) use crate::service::client::{
     Answer, Client, ClientEvent, ClientOptions, ClientOutput, MessageLocation, Recipient,
 };
 

@@ -7,10 +7,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
-pub mod clusters;
-pub mod history;
-pub mod plan;
-pub mod user;
+pub(crate) mod clusters;
+pub(crate) mod history;
+pub(crate) mod plan;
+mod user;
 
 use std::fs::File;
 use std::io::Write as _;

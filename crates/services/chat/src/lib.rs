@@ -8,7 +8,7 @@
 
 pub mod bench;
 pub mod blocking;
-pub mod chaos;
+mod chaos;
 pub mod cli;
 mod export;
 pub mod proto;

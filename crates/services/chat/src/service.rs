@@ -33,10 +33,10 @@
 mod access;
 mod archive;
 mod change;
-pub mod client;
+pub(crate) mod client;
 mod clusters;
 mod discovery;
-pub mod file_import;
+pub(crate) mod file_import;
 mod front;
 mod full_disk;
 mod irc;
@@ -46,7 +46,7 @@ mod operator;
 mod record;
 mod search;
 mod settings;
-pub mod shards;
+pub(crate) mod shards;
 mod state;
 #[cfg(test)]
 mod testing;
@@ -65,38 +65,40 @@ use ovid_agent::{
 pub(crate) use self::access::{
     AccessCommand, CodeHash, DOT_SEGMENT, Registration, Restriction, is_dot_segment,
 };
-pub use self::archive::ARCHIVE_STATUS;
+pub(crate) use self::archive::ARCHIVE_STATUS;
 use self::archive::Archive;
 pub(crate) use self::change::{Change, LogRecord, is_log_metadata};
-pub use self::clusters::{
+pub(crate) use self::clusters::{
     AccountAnswer, AccountQuery, CLUSTER_TOKENS_FROM, ClusterSettings, Clusters, ProposalResult, SharedSecret,
 };
-pub use self::discovery::{CLASS_PORT, DISCOVERY_PORT, Discovery, DiscoveryEvent, ServerLoad};
+pub(crate) use self::discovery::{CLASS_PORT, DISCOVERY_PORT, Discovery, DiscoveryEvent, ServerLoad};
 use self::front::{CLIENTS, Front, INDEX_TOKENS, Turn, Waiter};
 use self::irc::Interfaces;
-pub use self::key::{ClusterIdentity, ClusterKey};
+pub(crate) use self::key::ClusterIdentity;
+pub use self::key::ClusterKey;
 pub use self::message::MessengerMessage;
 use self::operator::Operator;
 pub(crate) use self::operator::{AdminStatus, UserStatus};
-pub use self::record::{ClientInstance, Command, Imported, Origin, Record, Target};
+pub(crate) use self::record::{ClientInstance, Imported, Origin};
+pub use self::record::{Command, Record, Target};
 use self::settings::Settings;
 pub(crate) use self::settings::check_accounts;
 pub(crate) use self::state::{BLOCKED_MAX, MessageKey};
-pub use self::state::{
-    Conversation, ConversationId, Effect, GroupChange, Home, Kind, Limits, MessageNumber, Messages, Outcome,
-    Place, Progress, ReadRequest, ReadResult, Refused, RemotePlace, Sequence, ShardCommand, ShardPost, State,
-    Stored, User, UserId, is_name,
+pub(crate) use self::state::{
+    Conversation, GroupChange, Home, Limits, MessageNumber, Messages, Progress, ReadRequest, ReadResult,
+    Refused, RemotePlace, ShardCommand, ShardPost, User, is_name,
 };
+pub use self::state::{ConversationId, Effect, Kind, Outcome, Place, Sequence, State, Stored, UserId};
 use self::state::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
 use crate::proto::Welcome;
 
 /// Appears in a server's status line if it serves the legacy 2017 client. `ovid chat add` and related
 /// commands parse this text.
-pub const CLASS_CLIENT_SERVED: &str = ", serves the class's client";
+pub(crate) const CLASS_CLIENT_SERVED: &str = ", serves the class's client";
 /// Precedes the IRC address in a server's status line.
-pub const IRC_SERVED: &str = ", clients of IRC to ";
+pub(crate) const IRC_SERVED: &str = ", clients of IRC to ";
 /// Precedes the web page's address in a server's status line.
-pub const PAGE_SERVED: &str = ", browsers to ";
+pub(crate) const PAGE_SERVED: &str = ", browsers to ";
 
 /// The agent `messenger`: one chat server. It needs a log that can store rows. If the log is replicated,
 /// every chat server must be a member of the log's replica group.

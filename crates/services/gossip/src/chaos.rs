@@ -15,13 +15,13 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
-pub mod agreement;
-pub mod daemons;
-pub mod findings;
+mod agreement;
+mod daemons;
+pub(crate) mod findings;
 pub(crate) mod keys;
-pub mod logs;
-pub mod programs;
-pub mod timeline;
+mod logs;
+mod programs;
+mod timeline;
 
 use std::sync::Arc;
 use std::thread;

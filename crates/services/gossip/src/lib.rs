@@ -5,8 +5,8 @@
 //! in the crate `service` batches it. The batch goes to a `Voter` agent, either in the same process or in
 //! another daemon, over an encrypted link on the gossip port. Raft's messages take the same links.
 
-pub mod bench;
-pub mod chaos;
+mod bench;
+mod chaos;
 pub mod cli;
 pub mod daemon;
 pub mod sim;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use indicatif::ProgressBar;
+pub(crate) use indicatif::ProgressBar;
 use indicatif::ProgressStyle;
 
 /// A progress bar, or a spinner if `len` is `None`. Prints nothing if standard error is not a terminal.

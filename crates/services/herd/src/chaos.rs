@@ -15,11 +15,11 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
-pub mod evidence;
-pub mod findings;
-pub mod groups;
-pub mod nodes;
-pub mod people;
+mod evidence;
+mod findings;
+mod groups;
+mod nodes;
+mod people;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

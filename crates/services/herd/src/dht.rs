@@ -41,9 +41,9 @@
 mod clock;
 mod groups;
 mod hostile;
-pub mod id;
+pub(crate) mod id;
 mod inbound;
-pub mod keys;
+pub(crate) mod keys;
 mod lookup;
 mod maintenance;
 mod outbound;
@@ -79,13 +79,13 @@ use self::id::Id;
 use self::keys::{KeyChecker, NodeKey, PUZZLE_BITS, PublicKey, Scheme};
 use self::maintenance::Maintenance;
 use self::publication::Publication;
-pub use self::record::{LIFETIME_MAX, SLOTS, VALUE_BYTES_MAX};
+pub(crate) use self::record::{LIFETIME_MAX, SLOTS, VALUE_BYTES_MAX};
 use self::replication::Replication;
 use self::requests::Requests;
 use self::search::{Running, Spreads};
 use self::store::Store;
 use self::table::RoutingTable;
-pub use self::traffic::{Traffic, Work};
+pub(crate) use self::traffic::{Traffic, Work};
 
 /// The parameters of a node. All nodes of one DHT must use the same `scheme`, `puzzle_bits` and `copies`.
 #[derive(Clone, Debug)]
@@ -178,7 +178,7 @@ pub enum DhtError {
 }
 
 /// The maximum length of a group name, in bytes.
-pub const GROUP_NAME_BYTES_MAX: usize = 200;
+pub(crate) const GROUP_NAME_BYTES_MAX: usize = 200;
 
 /// One DHT node.
 pub struct Dht {
@@ -300,7 +300,7 @@ impl Dht {
         &self.traffic
     }
 
-    pub fn forget_traffic(&mut self) {
+    pub(crate) fn forget_traffic(&mut self) {
         self.traffic = Traffic::default();
     }
 

@@ -2,25 +2,26 @@
 
 mod agent;
 mod clients;
-pub mod clock;
-pub mod console;
-pub mod follower;
-pub mod group;
-pub mod history;
-pub mod keys;
-pub mod lan;
-pub mod message;
-pub mod names;
-pub mod node;
+mod clock;
+pub(crate) mod console;
+pub(crate) mod follower;
+pub(crate) mod group;
+mod history;
+mod keys;
+mod lan;
+pub(crate) mod message;
+pub(crate) mod names;
+pub(crate) mod node;
 mod original;
-pub mod packet;
+mod packet;
 pub mod person;
-pub mod policy;
-pub mod presence;
+pub(crate) mod policy;
+mod presence;
 mod relay;
-pub mod secrets;
-pub mod stored;
+mod secrets;
+mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use self::agent::{Herd, PORT_DEFAULT};
+pub use self::agent::Herd;
+pub(crate) use self::agent::PORT_DEFAULT;

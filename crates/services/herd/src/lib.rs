@@ -1,8 +1,8 @@
 //! Herd: group chat without a server. [`groups`] implements a chat node, [`dht`] is the nodes' distributed
 //! hash table, and [`original`] serves clients of the original Herd from 2012.
 
-pub mod bench;
-pub mod chaos;
+mod bench;
+mod chaos;
 pub mod cli;
 pub mod dht;
 pub mod groups;

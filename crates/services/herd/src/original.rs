@@ -22,10 +22,10 @@
 
 mod agent;
 mod clients;
-pub mod control;
+pub(crate) mod control;
 mod json;
-pub mod manager;
-pub mod registration;
+pub(crate) mod manager;
+pub(crate) mod registration;
 #[cfg(test)]
 mod tests;
 

@@ -9,12 +9,13 @@ use std::borrow::Cow;
 
 use thiserror::Error;
 
-pub use self::text::{beginning, fold, matches_mask, parse_time, pieces, time_of};
+pub(crate) use self::text::pieces;
+pub use self::text::{beginning, fold, matches_mask, parse_time, time_of};
 
 /// The maximum length of a line in bytes, excluding tags and the trailing `\r\n`.
-pub const LINE_BYTES_MAX: usize = 510;
+pub(crate) const LINE_BYTES_MAX: usize = 510;
 /// The maximum size of a client's tags in bytes, including the leading `@` and the trailing space.
-pub const TAGS_BYTES_MAX: usize = 4096;
+pub(crate) const TAGS_BYTES_MAX: usize = 4096;
 
 /// A parsed line from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +121,7 @@ impl Reply {
     }
 
     /// Adds a tag before the existing ones.
-    pub fn put_tag(&mut self, key: &str, value: &str) {
+    pub(crate) fn put_tag(&mut self, key: &str, value: &str) {
         let mut tags = String::with_capacity(key.len() + value.len() + self.tags.len() + 2);
         tags.push_str(key);
         if !value.is_empty() {

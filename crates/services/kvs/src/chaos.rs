@@ -7,10 +7,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
-pub mod clients;
-pub mod grid;
+mod clients;
+pub(crate) mod grid;
 mod growth;
-pub mod recorder;
+mod recorder;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};

@@ -40,8 +40,8 @@
 //! **Differences from Ongaro.** Responses to reads are not cached. A retried read is executed again, which is
 //! still linearizable and needs no memory.
 
-pub mod bench;
-pub mod chaos;
+mod bench;
+mod chaos;
 pub mod cli;
 mod client;
 mod command;
@@ -79,9 +79,11 @@ use ovid_agent::{
 };
 use ovid_log::shard::{self, Progress};
 
-pub use self::client::{Client, ClientMessage, RetryPolicy};
+pub use self::client::Client;
+pub(crate) use self::client::{ClientMessage, RetryPolicy};
 use self::http_requests::{ANNOUNCEMENT_KEY, Upgrade};
-pub use self::message::{Answer, Ask, ClientSession, KEY_BYTES_MAX, KvsMessage, Operation, VALUE_BYTES_MAX};
+pub use self::message::{Answer, Ask, KvsMessage, Operation};
+pub(crate) use self::message::{ClientSession, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use self::protocol::{HttpMessage, LEVEL, Message};
 use self::quota::Quota;
 use self::reads::Reads;
@@ -158,7 +160,7 @@ impl Kvs {
     /// Configures the store as a shard other than the first, so that it accepts sessions opened at the first
     /// shard.
     #[must_use]
-    pub fn of_later_shard(mut self) -> Self {
+    pub(crate) fn of_later_shard(mut self) -> Self {
         self.state.accept_foreign_sessions();
         self
     }

@@ -29,9 +29,9 @@
 //! not encode the creation time, so version vectors keep their entries for retired servers.
 
 pub mod client;
-pub mod message;
+mod message;
 pub mod sim;
-pub mod writes;
+mod writes;
 
 use std::time::Duration;
 
@@ -201,7 +201,7 @@ impl Server {
     }
 
     /// Whether the server has retired and stopped.
-    pub fn has_stopped(&self) -> bool {
+    pub(crate) fn has_stopped(&self) -> bool {
         self.stopped
     }
 

@@ -55,7 +55,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Peer, Request};
 
 use self::driver::Driver;
-pub use self::messages::{Body, Change, Flaw, Message, Open, State};
+pub(crate) use self::messages::{Body, Change, Flaw, Message, Open, State};
 use self::messages::{Crash, Line};
 use self::termination::FirstStart;
 

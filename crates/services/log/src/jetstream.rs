@@ -50,7 +50,7 @@ pub(crate) use self::disk::later_records;
 use self::leadership::Leadership;
 use self::nats::{Connection, Monitors};
 pub use self::nats::{Login, can_sync, protocol};
-pub use self::peers::Message;
+pub(crate) use self::peers::Message;
 use self::peers::Peers;
 use self::proposals::Proposals;
 pub use self::settings::{Server, Settings};

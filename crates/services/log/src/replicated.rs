@@ -55,10 +55,8 @@ use self::audit::Audits;
 use self::backlog::Backlog;
 pub use self::goal::Goal;
 use self::level::Level;
-pub use self::log::{
-    Change, ChangeError, HostEvent, HostRequest, LogInput, LogOutbox, LogOutput, MemberId, MemberRole,
-    ReplicatedLog, Status,
-};
+pub use self::log::{Change, LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status};
+pub(crate) use self::log::{ChangeError, HostEvent, HostRequest};
 use self::members::{Greeting, Members};
 pub use self::message::ReplicatedMessage;
 use self::preference::Preference;

@@ -80,7 +80,7 @@ impl<I: Id, P: Payload> Flood<I, P> {
     }
 
     /// The id and hop count of the last delivered message.
-    pub fn last_delivered(&self) -> Option<(MessageId<I>, u16)> {
+    pub(crate) fn last_delivered(&self) -> Option<(MessageId<I>, u16)> {
         self.last
     }
 

@@ -213,7 +213,7 @@ impl<I: Id> HyParView<I> {
 
     /// Takes all pending effects, in order.
     #[inline]
-    pub fn take_effects(&mut self) -> impl Iterator<Item = Effect<I>> + use<I> {
+    pub(crate) fn take_effects(&mut self) -> impl Iterator<Item = Effect<I>> + use<I> {
         std::mem::take(&mut self.effects).into_iter()
     }
 
@@ -330,7 +330,7 @@ impl<I: Id> HyParView<I> {
     }
 
     /// Handles a one-shot message: a message that was sent without a link.
-    pub fn received_one_shot(&mut self, now: Time, control: Control<I>) {
+    pub(crate) fn received_one_shot(&mut self, now: Time, control: Control<I>) {
         match control {
             Control::ShuffleReply { number, ids } => self.on_shuffle_reply(now, number, &ids),
             Control::Probe { origin, island } => self.on_probe(now, origin, island),
@@ -342,7 +342,7 @@ impl<I: Id> HyParView<I> {
     /// to deliver the message. It is delivered only if the sender is a neighbour, or a former neighbour whose
     /// link is still draining.
     #[must_use]
-    pub fn accept_payload(&mut self, now: Time, from: I) -> bool {
+    pub(crate) fn accept_payload(&mut self, now: Time, from: I) -> bool {
         if let Some(index) = self.neighbour(from) {
             if !self.options.keep_alive.is_zero() {
                 self.active.states_mut()[index].last_received = now;
@@ -363,7 +363,7 @@ impl<I: Id> HyParView<I> {
     /// Called when the upper layer wants to send a message. Returns whether the receiver is a neighbour,
     /// because only then may the message be sent. If so, notes the send time.
     #[must_use]
-    pub fn may_send(&mut self, now: Time, to: I) -> bool {
+    pub(crate) fn may_send(&mut self, now: Time, to: I) -> bool {
         let Some(index) = self.neighbour(to) else { return false };
         if !self.options.keep_alive.is_zero() {
             self.active.states_mut()[index].last_sent = now;

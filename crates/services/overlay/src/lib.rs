@@ -42,23 +42,26 @@ pub mod sim;
 mod testing;
 mod wire;
 
-pub use self::broadcast::{
-    Broadcast, BroadcastMessage, BroadcastOptions, CachedMessage, Delivered, OverlayEvent, Refused, Watermark,
-};
-pub use self::flood::{Flood, FloodCounts, FloodMessage};
-pub use self::hyparview::{Effect, HyParView, Reason};
-pub use self::id::Id;
-pub use self::layer::{Layer, LayerInput, NoLayer, Sends};
+pub(crate) use self::broadcast::{Broadcast, BroadcastOptions, CachedMessage, Delivered, Refused, Watermark};
+pub use self::broadcast::{BroadcastMessage, OverlayEvent};
+pub(crate) use self::flood::{Flood, FloodCounts, FloodMessage};
+pub use self::hyparview::Reason;
+pub(crate) use self::hyparview::{Effect, HyParView};
+pub(crate) use self::id::Id;
+pub(crate) use self::layer::{Layer, LayerInput, NoLayer, Sends};
 pub use self::linked_node::{LinkedNode, NodeEvent, NodeSetup, Place};
 pub use self::member::{
     Application, Member, MemberEvent, MemberId, MemberSettings, Members, Participant, SendError,
 };
 pub use self::mesh::MeshRecord;
-pub use self::message::{Control, Island, Message};
-pub use self::node::{Net, Node, ONE_SHOT_PORT};
+pub(crate) use self::message::Island;
+pub use self::message::{Control, Message};
+pub(crate) use self::node::{Net, Node, ONE_SHOT_PORT};
 pub use self::options::{Dialect, Options, OptionsError};
-pub use self::payload::{Blob, MessageId, Nothing, Payload};
-pub use self::plumtree::{Arrival, Plumtree, PlumtreeCounts, PlumtreeMessage, PlumtreeOptions, Run};
-pub use self::server_table::{ServerEntry, ServerState, ServerTable};
+pub use self::payload::{Blob, MessageId};
+pub(crate) use self::payload::{Nothing, Payload};
+pub use self::plumtree::PlumtreeMessage;
+pub(crate) use self::plumtree::{Arrival, Plumtree, PlumtreeCounts, PlumtreeOptions, Run};
+pub(crate) use self::server_table::{ServerEntry, ServerState, ServerTable};
 pub use self::service::{Service, ServiceMessage, ServiceOptions};
-pub use self::wire::Plain;
+pub(crate) use self::wire::Plain;

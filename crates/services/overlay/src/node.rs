@@ -112,7 +112,12 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     }
 
     /// Handles a one-shot message.
-    pub fn received_one_shot(&mut self, now: Time, control: Control<I>, net: &mut impl Net<I, L::Msg>) {
+    pub(crate) fn received_one_shot(
+        &mut self,
+        now: Time,
+        control: Control<I>,
+        net: &mut impl Net<I, L::Msg>,
+    ) {
         self.membership.received_one_shot(now, control);
         self.apply(now, net);
     }

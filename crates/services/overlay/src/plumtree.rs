@@ -285,7 +285,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// The eager neighbours, which receive payloads.
-    pub fn eager(&self) -> impl Iterator<Item = I> {
+    pub(crate) fn eager(&self) -> impl Iterator<Item = I> {
         self.neighbours.iter().filter(|neighbour| neighbour.eager).map(|neighbour| neighbour.peer)
     }
 
@@ -295,7 +295,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// The id and hop count of the last delivered message.
-    pub fn last_delivered(&self) -> Option<(MessageId<I>, u16)> {
+    pub(crate) fn last_delivered(&self) -> Option<(MessageId<I>, u16)> {
         self.last
     }
 

@@ -82,7 +82,7 @@ impl Chatroom {
     }
 
     /// As [`Chatroom::new`], but a full log drops its oldest messages.
-    pub fn dropping_oldest(msg_prefix: Vec<u8>, log_bytes_max: usize) -> Self {
+    pub(crate) fn dropping_oldest(msg_prefix: Vec<u8>, log_bytes_max: usize) -> Self {
         Self::with_log(msg_prefix, MessageLog::dropping_oldest(log_bytes_max))
     }
 

@@ -48,27 +48,30 @@ pub use self::backup::Backup;
 pub use self::backup::BackupDestination;
 pub use self::document::Document;
 pub use self::finding::Finding;
-pub use self::http::HttpPort;
-pub use self::log::{LogChoice, SharedLog};
+pub(crate) use self::http::HttpPort;
+pub use self::log::LogChoice;
+pub(crate) use self::log::SharedLog;
 pub use self::model::{
-    AgentId, BoxSettings, CONTROL_PORT_ABOVE, Configuration, Entry, IdError, RouteTargets, TlsSettings,
-    file_name_of,
+    AgentId, BoxSettings, CONTROL_PORT_ABOVE, Configuration, Entry, TlsSettings, file_name_of,
 };
-pub use self::nodes::{ChatNode, Nodes, NodesFile, read_nodes, read_nodes_file};
-pub use self::overlay::OverlayChoice;
+pub(crate) use self::model::{IdError, RouteTargets};
+pub(crate) use self::nodes::{ChatNode, read_nodes};
+pub use self::nodes::{Nodes, NodesFile, read_nodes_file};
+pub(crate) use self::overlay::OverlayChoice;
 pub use self::read::{Format, read};
+pub(crate) use self::service::Shards;
 #[cfg(feature = "service")]
 pub use self::service::member_name;
-pub use self::service::{PART_ATTR, Part, Reported, Shards};
+pub use self::service::{PART_ATTR, Part, Reported};
 
 /// The type of an entry that holds the settings of a box.
-pub const BOX_TYPE: &str = "box";
+pub(crate) const BOX_TYPE: &str = "box";
 /// The attribute that selects an agent's log. The box interprets and removes this attribute, so the agent
 /// never sees it.
 pub const LOG_ATTR: &str = "log";
 /// The attribute that puts an agent on an overlay. The box interprets and removes this attribute, so the
 /// agent never sees it.
-pub const OVERLAY_ATTR: &str = "overlay";
+pub(crate) const OVERLAY_ATTR: &str = "overlay";
 
 #[cfg(test)]
 mod tests;

@@ -37,7 +37,7 @@
 
 #[cfg(feature = "service")]
 pub mod backup;
-pub mod chatroom;
+mod chatroom;
 pub mod cli;
 pub mod config;
 pub mod embed;

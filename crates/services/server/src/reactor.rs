@@ -78,12 +78,12 @@ pub use self::backups::check_backup;
 pub use self::backups::open_backup;
 use self::console::Console;
 use self::dead_peers::PeerProbe;
-pub use self::handle::Handle;
+pub(crate) use self::handle::Handle;
 #[cfg(feature = "s3")]
 pub(crate) use self::http::client_tls;
 use self::listener::Listener;
 use self::names::Resolver;
-pub use self::names::{LookUp, look_up};
+pub(crate) use self::names::{LookUp, look_up};
 use self::opportunistic::Opportunistic;
 pub use self::opportunistic::Plaintext;
 use self::ports::Ports;
@@ -198,7 +198,7 @@ impl Reactor {
 
     /// Creates a reactor for embedding in another program. It has no ports for servers or masters, and leaves
     /// signals to the program. Stop it with a [`Handle`].
-    pub fn embedded() -> anyhow::Result<Self> {
+    pub(crate) fn embedded() -> anyhow::Result<Self> {
         Ok(Self::with(Poll::new().context("cannot poll")?, Vec::new(), None))
     }
 

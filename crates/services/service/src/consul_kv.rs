@@ -86,7 +86,7 @@ pub struct Entry {
     pub modify_index: u64,
 }
 
-pub const PATH: &str = "/v1/kv/";
+pub(crate) const PATH: &str = "/v1/kv/";
 /// Consul's limit for a value.
 pub const VALUE_BYTES_MAX: usize = 512 * 1024;
 pub const KEY_BYTES_MAX: usize = 1024;

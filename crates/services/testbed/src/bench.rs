@@ -11,29 +11,29 @@
 
 #![expect(clippy::disallowed_methods, reason = "measurements need a clock and sleeps")]
 
-pub mod bare;
-pub mod baseline;
+mod bare;
+pub(crate) mod baseline;
 pub mod boxes;
-pub mod broadcast;
-pub mod detect;
-pub mod feed;
+pub(crate) mod broadcast;
+pub(crate) mod detect;
+mod feed;
 pub mod figures;
-pub mod fleet;
+pub(crate) mod fleet;
 pub mod groups;
-pub mod idle;
-pub mod latency;
+pub(crate) mod idle;
+pub(crate) mod latency;
 pub mod log;
-pub mod machine;
+mod machine;
 pub mod master;
-pub mod naive;
+mod naive;
 pub mod namespace;
-pub mod nats;
-pub mod node;
-pub mod observer;
-pub mod overlay;
+mod nats;
+pub(crate) mod node;
+mod observer;
+pub(crate) mod overlay;
 pub mod report;
-pub mod sample;
-pub mod startup;
+mod sample;
+pub(crate) mod startup;
 pub mod stats;
 pub mod system;
 pub mod usage;

@@ -60,7 +60,7 @@ pub fn control_of(on: SocketAddr) -> SocketAddr {
 }
 
 /// The token of the servers' control ports, which are outside loopback if the servers have namespaces.
-pub fn control_token() -> &'static str {
+pub(crate) fn control_token() -> &'static str {
     static TOKEN: LazyLock<String> =
         LazyLock::new(|| format!("{:016x}{:016x}", random_seed(), random_seed()));
     &TOKEN
@@ -83,6 +83,6 @@ pub fn create_folder(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// Whether `folder` contains files, in which case the servers would start with an earlier run's data.
-pub fn is_used(folder: &Path) -> bool {
+pub(crate) fn is_used(folder: &Path) -> bool {
     std::fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some())
 }

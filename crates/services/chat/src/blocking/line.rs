@@ -61,7 +61,7 @@ impl Line {
     }
 
     /// The next frame without its length prefix, or `None` if it is not complete within `timeout`.
-    pub fn receive_frame(&mut self, timeout: Duration) -> anyhow::Result<Option<Vec<u8>>> {
+    pub(crate) fn receive_frame(&mut self, timeout: Duration) -> anyhow::Result<Option<Vec<u8>>> {
         // Wait at least 1 ms, because the socket does not accept a timeout of zero.
         self.stream.socket().set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
         loop {

@@ -128,7 +128,7 @@ impl History {
     }
 
     /// Records that a user started a new client instance, and returns its id.
-    pub fn start_client(&mut self, user: usize, cluster: usize) -> InstanceId {
+    pub(crate) fn start_client(&mut self, user: usize, cluster: usize) -> InstanceId {
         let (received, read_marks) = (SortedMap::new(), SortedMap::new());
         let (disconnected_at, left_at) = (None, Duration::ZERO);
         self.instances.push(ClientInstance {
@@ -144,7 +144,7 @@ impl History {
     }
 
     /// Records a client crash. The outcome of the client's in-flight messages stays unknown.
-    pub fn crash_client(&mut self, instance: InstanceId) {
+    pub(crate) fn crash_client(&mut self, instance: InstanceId) {
         self.instances[instance].has_ended = true;
         self.counts.crashes += 1;
         let user = self.instances[instance].user;
@@ -275,7 +275,7 @@ impl History {
     }
 
     /// Records that a client received the read mark of another user.
-    pub fn received_read_mark(&mut self, instance: InstanceId, user: &str, upto: Place) {
+    pub(crate) fn received_read_mark(&mut self, instance: InstanceId, user: &str, upto: Place) {
         let read_marks =
             self.instances[instance].read_marks.entry((user.to_owned(), upto.conversation)).or_default();
         let before = std::mem::replace(read_marks, upto.sequence);
@@ -296,19 +296,19 @@ impl History {
     }
 
     /// Records the user's own read mark, as reported to a client.
-    pub fn own_read_mark(&mut self, instance: InstanceId, upto: Place) {
+    pub(crate) fn own_read_mark(&mut self, instance: InstanceId, upto: Place) {
         if let Some(received) = self.instances[instance].received.get_mut(&upto.conversation) {
             received.read = upto.sequence;
         }
     }
 
     /// Records that a user who was registered during the run has logged in again.
-    pub fn guest_returned(&mut self) {
+    pub(crate) fn guest_returned(&mut self) {
         self.counts.guests += 1;
     }
 
     /// Records a violation.
-    pub fn add_violation(&mut self, what: String) {
+    pub(crate) fn add_violation(&mut self, what: String) {
         self.counts.violations += 1;
         if self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(what);

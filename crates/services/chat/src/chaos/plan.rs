@@ -71,7 +71,7 @@ impl Plan {
 
     /// Changes the plan so that all users and groups are in the first cluster.
     #[must_use]
-    pub fn in_one_cluster(mut self) -> Self {
+    pub(crate) fn in_one_cluster(mut self) -> Self {
         self.users.iter_mut().for_each(|user| user.clusters = vec![0]);
         self.groups.iter_mut().for_each(|group| group.cluster = 0);
         self

@@ -70,7 +70,7 @@ impl SharedState {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn into_history(self) -> History {
+    pub(crate) fn into_history(self) -> History {
         self.history.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -305,12 +305,12 @@ impl Client {
     }
 
     /// Whether the client is logged in.
-    pub fn is_logged_in(&self) -> bool {
+    pub(crate) fn is_logged_in(&self) -> bool {
         matches!(self.link, Link::LoggedIn { .. })
     }
 
     /// Takes the outputs since the last call, in order.
-    pub fn take_outputs(&mut self) -> impl Iterator<Item = ClientOutput> {
+    pub(crate) fn take_outputs(&mut self) -> impl Iterator<Item = ClientOutput> {
         self.outputs.drain(..)
     }
 

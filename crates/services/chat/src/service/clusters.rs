@@ -112,7 +112,7 @@ impl Clusters {
     }
 
     /// Sets the address at which clients reach this server, `host:port`, once it is known.
-    pub fn set_own_address(&mut self, own: &str) {
+    pub(crate) fn set_own_address(&mut self, own: &str) {
         self.discovery.set_own_address(own);
         self.subscriber.set_own_address(own);
         self.publisher.set_own_address(own);
@@ -207,7 +207,7 @@ impl Clusters {
 
     /// Takes over a client-port connection whose peer requests a user's messages without identifying itself,
     /// as the servers of the 2017 chat do. The peer is accepted if its IP address belongs to a known cluster.
-    pub fn adopt_class(&mut self, conn: Conn, peer: SocketAddr) -> bool {
+    pub(crate) fn adopt_class(&mut self, conn: Conn, peer: SocketAddr) -> bool {
         let ip = peer.ip().to_canonical();
         let is_there =
             |tag: &&String| self.known.addresses(tag).iter().any(|at| at.ip().to_canonical() == ip);
@@ -216,7 +216,7 @@ impl Clusters {
     }
 
     /// Handles a `Route` that arrived before its connection was taken over.
-    pub fn on_route<M>(&mut self, conn: Conn, route: &Route, state: &State, out: &mut Outbox<M>) {
+    pub(crate) fn on_route<M>(&mut self, conn: Conn, route: &Route, state: &State, out: &mut Outbox<M>) {
         self.publisher.on_route(conn, route, state, out);
     }
 
@@ -248,7 +248,7 @@ impl Clusters {
     }
 
     /// Called when a user was deleted or banned.
-    pub fn unregistered<M>(&mut self, user: UserId, out: &mut Outbox<M>) {
+    pub(crate) fn unregistered<M>(&mut self, user: UserId, out: &mut Outbox<M>) {
         self.publisher.unregistered(user, out);
     }
 
@@ -263,7 +263,7 @@ impl Clusters {
     }
 
     /// Takes the responses from other clusters, each with the token of its query.
-    pub fn take_answers(&mut self) -> Vec<(u64, AccountAnswer)> {
+    pub(crate) fn take_answers(&mut self) -> Vec<(u64, AccountAnswer)> {
         self.subscriber.take_answers()
     }
 
@@ -278,14 +278,14 @@ impl Clusters {
     }
 
     /// The commands to propose, each with a token for [`Clusters::on_proposal_result`].
-    pub fn take_proposals(&mut self) -> Vec<(u64, Command)> {
+    pub(crate) fn take_proposals(&mut self) -> Vec<(u64, Command)> {
         // Use token 0 so that the results of these proposals are ignored: the subscriber's tokens start at 1.
         let replacements = self.publisher.replacements.drain(..).map(|command| (0, command));
         self.subscriber.take_proposals().into_iter().chain(replacements).collect()
     }
 
     /// Handles the result of a proposal.
-    pub fn on_proposal_result<M>(
+    pub(crate) fn on_proposal_result<M>(
         &mut self,
         now: Time,
         token: u64,
@@ -296,13 +296,13 @@ impl Clusters {
     }
 
     /// Takes the read marks that must advance here because users have read the messages in another cluster.
-    pub fn take_marks(&mut self) -> Vec<(UserId, Place)> {
+    pub(crate) fn take_marks(&mut self) -> Vec<(UserId, Place)> {
         self.publisher.take_marks()
     }
 
     /// Returns the known servers of other clusters if it is time to announce them within this cluster. Only
     /// the leader receives discovery responses, so the other servers need a copy in case it fails.
-    pub fn take_servers_to_announce(&mut self, now: Time) -> Option<Vec<(String, Vec<SocketAddr>)>> {
+    pub(crate) fn take_servers_to_announce(&mut self, now: Time) -> Option<Vec<(String, Vec<SocketAddr>)>> {
         let due = self.known.take_changed() || self.announce_at <= now;
         if !self.leads || !due {
             return None;
@@ -313,7 +313,7 @@ impl Clusters {
     }
 
     /// Adds the servers of other clusters that this cluster's leader has announced.
-    pub fn add_servers<M>(
+    pub(crate) fn add_servers<M>(
         &mut self,
         now: Time,
         clusters: Vec<(String, Vec<SocketAddr>)>,

@@ -118,7 +118,7 @@ impl Discovery {
     }
 
     /// Sets this server's client address, as `host:port`.
-    pub fn set_own_address(&mut self, own: &str) {
+    pub(crate) fn set_own_address(&mut self, own: &str) {
         own.clone_into(&mut self.settings.own);
     }
 

@@ -296,7 +296,7 @@ impl State {
     }
 
     /// The id of the user with this name.
-    pub fn find_user(&self, name: &str) -> Option<UserId> {
+    pub(crate) fn find_user(&self, name: &str) -> Option<UserId> {
         match self.names.get(name)? {
             NameOwner::User(user) => Some(*user),
             NameOwner::Group(_) => None,

@@ -80,7 +80,7 @@ impl WorkloadState {
     }
 
     /// The possible states of a host's services, according to its client program.
-    pub fn offers(&self, member: usize) -> Offers {
+    pub(crate) fn offers(&self, member: usize) -> Offers {
         self.registered(member).offers.clone()
     }
 

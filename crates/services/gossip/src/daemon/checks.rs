@@ -196,7 +196,7 @@ impl Checks {
     }
 
     /// Removes a check. Returns `false` if no check has this id.
-    pub fn deregister(&mut self, id: &str) -> bool {
+    pub(crate) fn deregister(&mut self, id: &str) -> bool {
         let existed = self.remove(id);
         if existed {
             self.outputs.push_back(CheckOutput::Changed { id: id.to_owned(), check: None });
@@ -205,7 +205,7 @@ impl Checks {
     }
 
     /// Removes a service's checks, except the ids in `kept`.
-    pub fn deregister_service(&mut self, service: &str, kept: &[&str]) {
+    pub(crate) fn deregister_service(&mut self, service: &str, kept: &[&str]) {
         let is_left_out = |(id, entry): &(&String, &Entry)| {
             entry.definition.service == service && !kept.contains(&id.as_str())
         };
@@ -281,7 +281,7 @@ impl Checks {
     }
 
     /// Takes the next action for the daemon to perform.
-    pub fn next_output(&mut self) -> Option<CheckOutput> {
+    pub(crate) fn next_output(&mut self) -> Option<CheckOutput> {
         self.outputs.pop_front()
     }
 

@@ -34,7 +34,7 @@ mod contacts;
 mod cow_map;
 mod digest;
 mod inbound;
-pub mod keys;
+pub(crate) mod keys;
 mod members;
 mod packet;
 mod probes;
@@ -283,7 +283,7 @@ impl Cluster {
     }
 
     /// Looks up a member by name.
-    pub fn member_named(&self, name: &str) -> Option<MemberId> {
+    pub(crate) fn member_named(&self, name: &str) -> Option<MemberId> {
         self.names.get(name).copied()
     }
 
@@ -398,7 +398,7 @@ impl Cluster {
     /// Marks a failed member as left, throughout the cluster, until that member restarts. If the member is in
     /// fact alive, it refutes this immediately. With `prune`, the member is removed from the table after a
     /// minute. Returns `false` if no other member has this name.
-    pub fn force_leave(&mut self, now: Time, name: &str, prune: bool) -> bool {
+    pub(crate) fn force_leave(&mut self, now: Time, name: &str, prune: bool) -> bool {
         let Some(id) = self.member_named(name).filter(|id| *id != self.own) else { return false };
         let age = if prune { self.settings.keep_left.saturating_sub(PRUNED_AFTER) } else { Duration::ZERO };
         // The other members ignore a second `Left` update unless it has a higher incarnation number.
@@ -409,7 +409,7 @@ impl Cluster {
     }
 
     /// Replaces the keyring. All members must share at least one key at all times.
-    pub fn use_keys(&mut self, keys: Keyring) {
+    pub(crate) fn use_keys(&mut self, keys: Keyring) {
         self.transport.use_keys(keys);
     }
 

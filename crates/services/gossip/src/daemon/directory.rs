@@ -37,7 +37,7 @@ use regex_lite::Regex;
 use serde::Serialize;
 
 use self::names::Names;
-pub use self::views::{Host, Instance, Name, ip, liveness, metadata};
+pub(crate) use self::views::{Host, Instance, Name, ip, liveness, metadata};
 use super::acl::Rights;
 use super::model::{Check, Event, Member, MemberState, Problem, Service};
 use super::spec::ServiceSpec;
@@ -74,9 +74,9 @@ pub enum Topic {
 }
 
 /// The id of every member's built-in liveness check. Consul clients expect this id.
-pub const LIVENESS: &str = "serfHealth";
+pub(crate) const LIVENESS: &str = "serfHealth";
 /// How many events are kept.
-pub const EVENTS_MAX: usize = 256;
+pub(crate) const EVENTS_MAX: usize = 256;
 
 /// The index of the last change to each cluster-wide topic.
 #[derive(Clone, Debug)]
@@ -175,7 +175,7 @@ impl Directory {
     }
 
     /// Adds or replaces a member.
-    pub fn set_member(&mut self, member: Member) {
+    pub(crate) fn set_member(&mut self, member: Member) {
         let entry = Arc::make_mut(Arc::make_mut(&mut self.entries).entry(member.name.clone()).or_default());
         let name = member.name.clone();
         let was_listed = entry.listed().is_some();
@@ -230,7 +230,7 @@ impl Directory {
     }
 
     /// Adds, replaces or removes a service of a member.
-    pub fn set_service(&mut self, member: &str, id: &str, service: Option<Service>) {
+    pub(crate) fn set_service(&mut self, member: &str, id: &str, service: Option<Service>) {
         self.set_service_spec(member, id, service.map(ServiceSpec::from));
     }
 
@@ -262,7 +262,7 @@ impl Directory {
     }
 
     /// Adds, replaces or removes a member's check result.
-    pub fn set_check(&mut self, member: &str, id: &str, check: Option<Check>) {
+    pub(crate) fn set_check(&mut self, member: &str, id: &str, check: Option<Check>) {
         let Some(entry) = entry_for(&mut self.entries, member, check.is_some()) else {
             return;
         };
@@ -304,7 +304,7 @@ impl Directory {
     }
 
     /// Stores an event. Returns true if the event is new and its filters match this member.
-    pub fn add_event(&mut self, event: Event) -> bool {
+    pub(crate) fn add_event(&mut self, event: Event) -> bool {
         let matches_own = self.matches_own(&event);
         self.store_event(event, matches_own)
     }

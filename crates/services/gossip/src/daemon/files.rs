@@ -69,7 +69,7 @@ impl ServiceFiles {
 
     /// The commands that register all definitions. Fails if a check refers to a service that no file defines,
     /// is an alias, or has thresholds.
-    pub fn into_commands(self) -> Result<Vec<Command>, String> {
+    pub(crate) fn into_commands(self) -> Result<Vec<Command>, String> {
         let HostSpec { services, checks, .. } = self.finish()?.host;
         let register = |(service, checks)| Operation::Register { service, checks, replaces_checks: true };
         // Register standalone checks last, because they may refer to the services.

@@ -11,18 +11,18 @@
 //! the overlay on whose port it arrived, calls [`Overlays::timeout`] at the deadline, and executes all
 //! [`Output`]s after each input.
 
-pub mod channel;
-pub mod cipher;
-pub mod clients;
-pub mod daemons;
+mod channel;
+pub(crate) mod cipher;
+pub(crate) mod clients;
+mod daemons;
 mod delivery;
-pub mod liveness;
-pub mod message;
+pub(crate) mod liveness;
+pub(crate) mod message;
 mod overlay;
-pub mod rest;
-pub mod settings;
-pub mod statistics;
-pub mod thrift;
+pub(crate) mod rest;
+pub(crate) mod settings;
+mod statistics;
+mod thrift;
 
 #[cfg(test)]
 mod tests;

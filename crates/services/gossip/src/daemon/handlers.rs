@@ -112,7 +112,7 @@ impl Handlers {
     }
 
     /// Replaces the handlers. Invocations that are already queued still run.
-    pub fn set_handlers(&mut self, handlers: Vec<Handler>) {
+    pub(crate) fn set_handlers(&mut self, handlers: Vec<Handler>) {
         self.handlers = handlers;
     }
 
@@ -126,7 +126,7 @@ impl Handlers {
 
     /// Sets `OVID_OVERLAY`, which tells handlers which cluster an event is from. Serf has no equivalent. Call
     /// this after [`Self::set_own`], which resets the variables.
-    pub fn set_overlay(&mut self, overlay: &str) {
+    pub(crate) fn set_overlay(&mut self, overlay: &str) {
         self.own.insert("OVID_OVERLAY".to_owned(), overlay.to_owned());
     }
 
@@ -175,7 +175,7 @@ impl Handlers {
     }
 
     /// Takes the next action for the daemon to perform.
-    pub fn next_output(&mut self) -> Option<HandlerOutput> {
+    pub(crate) fn next_output(&mut self) -> Option<HandlerOutput> {
         self.outputs.pop_front()
     }
 

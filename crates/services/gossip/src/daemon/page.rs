@@ -153,7 +153,7 @@ impl Page {
 
     /// Marks the cluster as using gossiperl's protocol, which has no services.
     #[must_use]
-    pub fn of_gossiperl(self) -> Self {
+    pub(crate) fn of_gossiperl(self) -> Self {
         Self { protocol: Some("gossiperl"), ..self }
     }
 
@@ -299,7 +299,7 @@ impl Page {
     }
 
     /// Removes and returns all open streams.
-    pub fn take_streams(&mut self) -> BTreeSet<Exchange> {
+    pub(crate) fn take_streams(&mut self) -> BTreeSet<Exchange> {
         std::mem::take(&mut self.streams).into_keys().collect()
     }
 

@@ -100,7 +100,7 @@ impl EvidenceCollector {
     }
 
     /// Records a message that is about to be sent, and returns its number.
-    pub fn add_post(&self, post: Post) -> u64 {
+    pub(crate) fn add_post(&self, post: Post) -> u64 {
         let mut evidence = self.evidence();
         evidence.posts.push(post);
         evidence.posts.len() as u64 - 1

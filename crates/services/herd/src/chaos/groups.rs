@@ -22,7 +22,7 @@ pub enum Kind {
 
 impl Group {
     /// The name by which `member` refers to the group. A direct conversation is named after the other user.
-    pub fn name_for(&self, member: usize) -> String {
+    pub(crate) fn name_for(&self, member: usize) -> String {
         match self.kind {
             Kind::Open | Kind::Private => self.name.to_owned(),
             Kind::Direct => {

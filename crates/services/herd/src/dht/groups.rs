@@ -103,7 +103,7 @@ const KEYS_MAX: usize = 16_384;
 
 impl Dht {
     /// Adds a group that this node follows to the directory.
-    pub fn list_group(&mut self, now: Time, name: &str) -> Result<(), DhtError> {
+    pub(crate) fn list_group(&mut self, now: Time, name: &str) -> Result<(), DhtError> {
         if name.is_empty() || name.len() > GROUP_NAME_BYTES_MAX {
             return Err(DhtError::GroupName);
         }
@@ -126,7 +126,7 @@ impl Dht {
     }
 
     /// Withdraws this node's directory records for a group. Other followers may still list the group.
-    pub fn unlist_group(&mut self, now: Time, name: &str) {
+    pub(crate) fn unlist_group(&mut self, now: Time, name: &str) {
         if let Some(listing) = self.groups.listings.remove(name) {
             for (key, slot) in listing.records.into_values() {
                 self.withdraw(now, key, slot);

@@ -61,7 +61,7 @@ impl Id {
     }
 
     /// The length of the common prefix of two ids, in bits.
-    pub fn common_bits(self, other: Self) -> u32 {
+    pub(crate) fn common_bits(self, other: Self) -> u32 {
         match self.high ^ other.high {
             0 => 128 + (self.low ^ other.low).leading_zeros(),
             high => high.leading_zeros(),

@@ -51,7 +51,7 @@ impl NodeKey {
     }
 
     /// Like [`find`](Self::find), with a scheme and difficulty chosen for simulations.
-    pub fn find_with(scheme: Scheme, puzzle_bits: u32, secret: [u8; 32]) -> Self {
+    pub(crate) fn find_with(scheme: Scheme, puzzle_bits: u32, secret: [u8; 32]) -> Self {
         let (mut seed, checker) = (secret, KeyChecker { scheme, puzzle_bits });
         loop {
             let key = Self::of_seed_with(scheme, seed);

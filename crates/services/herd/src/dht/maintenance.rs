@@ -141,7 +141,7 @@ impl Dht {
     }
 
     /// Adds a newly discovered bootstrap node and pings it immediately.
-    pub fn add_contact(&mut self, now: Time, address: SocketAddr) {
+    pub(crate) fn add_contact(&mut self, now: Time, address: SocketAddr) {
         if self.settings.contacts.contains(&address) {
             return;
         }

@@ -74,7 +74,7 @@ impl Dht {
     }
 
     /// Withdraws a value. Nodes that are currently unreachable may still return it until its record expires.
-    pub fn withdraw(&mut self, now: Time, key: Id, slot: u8) {
+    pub(crate) fn withdraw(&mut self, now: Time, key: Id, slot: u8) {
         if let Some(publication) = self.publications.get(&(key, slot)) {
             let lifetime = publication.lifetime;
             self.change_publication(now, (key, slot), Bytes::new(), lifetime);

@@ -84,7 +84,7 @@ impl Clock {
     }
 
     /// The correction applied to the local clock, in milliseconds.
-    pub fn correction_ms(&self) -> i64 {
+    pub(crate) fn correction_ms(&self) -> i64 {
         self.corrected
             .filter(|_| !self.was_set())
             .map_or(0, |began| began.saturating_sub(self.local_start_ms()))

@@ -238,7 +238,7 @@ impl Node {
         }
     }
 
-    pub fn group_lines(&self) -> Vec<GroupLine> {
+    pub(crate) fn group_lines(&self) -> Vec<GroupLine> {
         let line = |(id, group): (GroupId, &super::node::Group)| GroupLine {
             name: self.label(id),
             people: Some(group.follower().people().online().count()),
@@ -251,7 +251,7 @@ impl Node {
         lines
     }
 
-    pub fn person_lines(&self, id: GroupId) -> Vec<PersonLine> {
+    pub(crate) fn person_lines(&self, id: GroupId) -> Vec<PersonLine> {
         let online = self.group(id).into_iter().flat_map(|group| group.follower().people().online());
         self.lines_of(id, online.map(|(person, _)| person))
     }
@@ -280,7 +280,7 @@ impl Node {
         lines
     }
 
-    pub fn message_lines(&self, id: GroupId, count: usize) -> Vec<MessageLine> {
+    pub(crate) fn message_lines(&self, id: GroupId, count: usize) -> Vec<MessageLine> {
         self.latest_lines(id, count, |_, text| Some(text))
     }
 

@@ -176,7 +176,7 @@ impl Follower {
     }
 
     /// Whether this follower has a link to another follower.
-    pub fn has_neighbours(&self) -> bool {
+    pub(crate) fn has_neighbours(&self) -> bool {
         self.repair.has_neighbours()
     }
 
@@ -186,7 +186,7 @@ impl Follower {
     }
 
     /// Resumes the message numbering of a group that the node left earlier, so that no number is reused.
-    pub fn resume_after(&mut self, written: u64) {
+    pub(crate) fn resume_after(&mut self, written: u64) {
         self.written = written;
         self.written_before = written;
     }
@@ -227,7 +227,12 @@ impl Follower {
     }
 
     /// Applies and broadcasts a policy change, if the user is allowed to make it.
-    pub fn change_policy(&mut self, at: Moment, me: &Me, change: PolicyChange) -> Result<(), PolicyError> {
+    pub(crate) fn change_policy(
+        &mut self,
+        at: Moment,
+        me: &Me,
+        change: PolicyChange,
+    ) -> Result<(), PolicyError> {
         self.publish_settings(at, self.policy.set(&me.identity, at.unix_ms, change)?);
         Ok(())
     }
@@ -253,7 +258,7 @@ impl Follower {
     /// Messages with an impossibly old timestamp are always re-signed. Messages and settings dated in the
     /// future are re-signed only if `is_sure` is set, meaning that the correction is trusted. The caller must
     /// persist the returned messages and then call [`Follower::publish`] for each.
-    pub fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
+    pub(crate) fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
         let settings = if is_sure { self.policy.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
         if !settings.is_empty() {
@@ -301,7 +306,7 @@ impl Follower {
 
     /// Notes that a local message could not be persisted, so that the next message does not list it as a
     /// predecessor.
-    pub fn not_written(&mut self, id: MessageId) {
+    pub(crate) fn not_written(&mut self, id: MessageId) {
         self.last_own.take_if(|last| last.id == id);
     }
 

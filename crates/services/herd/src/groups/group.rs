@@ -91,7 +91,7 @@ const FOUNDER_LETTERS: usize = 12;
 
 impl GroupRef {
     /// The founded group with the base name `first` and this founder.
-    pub fn founded(first: &str, founder: PersonId) -> Result<Self, NameError> {
+    pub(crate) fn founded(first: &str, founder: PersonId) -> Result<Self, NameError> {
         let first = normalised(first)?;
         let name = format!("{first}.{}", founder_part(&first, founder));
         Ok(Self { name: name.into(), access: Access::Founded })
@@ -124,7 +124,7 @@ impl GroupRef {
         GroupId(Sha256::digest(&bytes).into())
     }
 
-    pub fn is_founder(&self, person: PersonId) -> bool {
+    pub(crate) fn is_founder(&self, person: PersonId) -> bool {
         match self.access {
             Access::Founded => {
                 self.name.split_once('.').is_some_and(|(first, part)| part == founder_part(first, person))
@@ -135,7 +135,7 @@ impl GroupRef {
     }
 
     /// Whether messages are encrypted.
-    pub fn is_sealed(&self) -> bool {
+    pub(crate) fn is_sealed(&self) -> bool {
         self.secret().is_some()
     }
 

@@ -237,7 +237,7 @@ impl History {
     }
 
     /// Shows the waiting messages that appear in `inventory`, unless they follow one that still waits.
-    pub fn release_all_in(&mut self, inventory: &Inventory) {
+    pub(crate) fn release_all_in(&mut self, inventory: &Inventory) {
         let waiting = self.all.difference(&self.shown).map(|place| place.id);
         for id in waiting.filter(|id| covers(&inventory.runs, *id)).collect::<Vec<_>>() {
             let waits = |before: &Place| self.held.get(&before.id).is_some_and(|held| !held.is_shown);
@@ -283,7 +283,7 @@ impl History {
     }
 
     /// Removes all messages of one author.
-    pub fn drop_author(&mut self, id: PersonId) {
+    pub(crate) fn drop_author(&mut self, id: PersonId) {
         while let Some(place) = self.authors.get(&id).and_then(|author| author.messages.first().copied()) {
             self.drop_message(place);
         }
@@ -291,7 +291,7 @@ impl History {
 
     /// Removes and returns, in order, an author's messages whose timestamp is impossibly early or is later
     /// than `latest_ms`. Other followers reject such messages.
-    pub fn take_back(&mut self, id: PersonId, latest_ms: u64) -> Vec<Arc<Message>> {
+    pub(crate) fn take_back(&mut self, id: PersonId, latest_ms: u64) -> Vec<Arc<Message>> {
         let is_wrong = |place: &&Place| !(POSSIBLE_FROM_MS..=latest_ms).contains(&place.time_ms);
         let author = self.authors.get(&id).into_iter();
         let wrong: Vec<Place> =
@@ -378,12 +378,12 @@ impl History {
     }
 
     /// The next message to show.
-    pub fn next_shown(&mut self) -> Option<Arc<Message>> {
+    pub(crate) fn next_shown(&mut self) -> Option<Arc<Message>> {
         self.to_show.pop_front()
     }
 
     /// The messages that were dropped since the last call.
-    pub fn take_dropped(&mut self) -> Vec<MessageId> {
+    pub(crate) fn take_dropped(&mut self) -> Vec<MessageId> {
         std::mem::take(&mut self.to_drop)
     }
 

@@ -200,7 +200,11 @@ impl Keyring {
 
     /// Drops the keys that none of `bodies` uses, except the current key. `bodies` must cover the whole
     /// history.
-    pub fn keep_used<'b>(&mut self, policy: &GroupPolicy, bodies: impl IntoIterator<Item = &'b Bytes>) {
+    pub(crate) fn keep_used<'b>(
+        &mut self,
+        policy: &GroupPolicy,
+        bodies: impl IntoIterator<Item = &'b Bytes>,
+    ) {
         let mut used: SortedSet<_> = self.current(policy).map(|key| key.id).into_iter().collect();
         used.extend(bodies.into_iter().filter_map(KeyId::of_body));
         self.keys.retain(|key| used.contains(&key.id));

@@ -98,7 +98,7 @@ impl Message {
     }
 
     /// Whether the message is well-formed and its author signed it for this group.
-    pub fn is_genuine(&self, group: GroupId) -> bool {
+    pub(crate) fn is_genuine(&self, group: GroupId) -> bool {
         self.id.number > 0
             && self.after.len() <= AFTER_MAX
             && self.after.iter().all(|before| before.time_ms < self.time_ms)

@@ -62,7 +62,7 @@ impl Names {
         self.owners.insert(folded, person);
     }
 
-    pub fn take_new(&mut self) -> Vec<(String, PersonId)> {
+    pub(crate) fn take_new(&mut self) -> Vec<(String, PersonId)> {
         std::mem::take(&mut self.new)
     }
 

@@ -398,7 +398,7 @@ impl Node {
     }
 
     /// Looks up a user by display name or public key.
-    pub fn find_person(&self, name: &str) -> Option<PersonId> {
+    pub(crate) fn find_person(&self, name: &str) -> Option<PersonId> {
         if name.eq_ignore_ascii_case(&self.me.nick) {
             return Some(self.me.identity.id());
         }
@@ -436,12 +436,12 @@ impl Node {
     }
 
     /// Whether the user has ever chosen a nickname, rather than using the default.
-    pub fn has_chosen_nick(&self) -> bool {
+    pub(crate) fn has_chosen_nick(&self) -> bool {
         self.has_chosen_nick
     }
 
     /// Sets or clears the user's away message.
-    pub fn set_away(&mut self, now: Time, away: Option<String>) {
+    pub(crate) fn set_away(&mut self, now: Time, away: Option<String>) {
         if away != self.me.away {
             self.me.away = away;
             self.announce(now);

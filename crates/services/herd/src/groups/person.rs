@@ -52,7 +52,7 @@ impl PersonId {
         text
     }
 
-    pub fn has_signed(self, message: &[u8], signature: &Signature) -> bool {
+    pub(crate) fn has_signed(self, message: &[u8], signature: &Signature) -> bool {
         UnparsedPublicKey::new(&ED25519, self.0).verify(message, signature).is_ok()
     }
 }
@@ -107,7 +107,7 @@ impl Identity {
         self.id
     }
 
-    pub fn box_key(&self) -> BoxKey {
+    pub(crate) fn box_key(&self) -> BoxKey {
         BoxKey(PublicKey::from(&self.box_secret).to_bytes())
     }
 
@@ -117,7 +117,7 @@ impl Identity {
 
     /// The Diffie-Hellman secret that this user shares with the owner of `other`. Returns `None` if `other`
     /// is not a valid key.
-    pub fn common_secret(&self, other: BoxKey) -> Option<[u8; 32]> {
+    pub(crate) fn common_secret(&self, other: BoxKey) -> Option<[u8; 32]> {
         let shared = self.box_secret.diffie_hellman(&PublicKey::from(other.0));
         shared.was_contributory().then(|| shared.to_bytes())
     }
@@ -145,7 +145,7 @@ pub fn seed_letters(seed: [u8; 32]) -> String {
 }
 
 /// Decodes a seed from base32.
-pub fn read_seed(letters: &str) -> Option<[u8; 32]> {
+pub(crate) fn read_seed(letters: &str) -> Option<[u8; 32]> {
     from_base32(letters)
 }
 

@@ -194,7 +194,7 @@ impl GroupPolicy {
 
     /// Removes the settings that `me` created while the local clock was ahead, and returns copies signed with
     /// the current time. Other followers reject the originals.
-    pub fn set_again(&mut self, me: &Identity, now_ms: u64) -> Vec<Setting> {
+    pub(crate) fn set_again(&mut self, me: &Identity, now_ms: u64) -> Vec<Setting> {
         let is_ahead =
             |author, stored: &Stored| author == me.id() && stored.setting.time_ms > now_ms + AHEAD_MS_MAX;
         let ahead = self.settings.iter().filter(|((_, author), stored)| is_ahead(*author, stored));
@@ -215,7 +215,7 @@ impl GroupPolicy {
     /// settings arrive. An invalid setting can also replace a valid one by the same author, as when an
     /// existing member joins again with a closed invitation. The followers converge only if they exchange
     /// invalid settings too.
-    pub fn all_settings(&self) -> impl Iterator<Item = &Setting> {
+    pub(crate) fn all_settings(&self) -> impl Iterator<Item = &Setting> {
         self.settings.values().map(|stored| &stored.setting)
     }
 
@@ -241,7 +241,7 @@ impl GroupPolicy {
     }
 
     /// The user who set the topic, and when.
-    pub fn topic_setter(&self) -> Option<(PersonId, u64)> {
+    pub(crate) fn topic_setter(&self) -> Option<(PersonId, u64)> {
         let ((time_ms, _), _) = self.view.topic.as_ref()?;
         Some((self.view.topic_author?, *time_ms))
     }
@@ -291,7 +291,7 @@ impl GroupPolicy {
         }
     }
 
-    pub fn may_write(&self, person: PersonId, now_ms: u64) -> bool {
+    pub(crate) fn may_write(&self, person: PersonId, now_ms: u64) -> bool {
         match self.role(person) {
             Role::Founder | Role::Moderator => true,
             Role::Member => self.view.muted_until(person) <= now_ms,
@@ -301,7 +301,7 @@ impl GroupPolicy {
 
     /// Whether a user was allowed to write at `time_ms`. In a private group, a later removal does not change
     /// the result.
-    pub fn could_write(&self, person: PersonId, time_ms: u64) -> bool {
+    pub(crate) fn could_write(&self, person: PersonId, time_ms: u64) -> bool {
         let is_public = !matches!(self.group.access(), Access::Private { .. });
         self.view.could_write(person, time_ms) && !(is_public && self.is_removed(person))
     }

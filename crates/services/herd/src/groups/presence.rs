@@ -79,7 +79,7 @@ impl Presence {
     }
 
     /// Whether the presence is well-formed and its author signed it for this group.
-    pub fn is_genuine(&self, group: GroupId) -> bool {
+    pub(crate) fn is_genuine(&self, group: GroupId) -> bool {
         self.nick.len() <= NICK_BYTES_MAX
             && self.away.as_ref().is_none_or(|away| away.len() <= AWAY_BYTES_MAX)
             && self.calls.len() <= CALLS_MAX
@@ -171,7 +171,7 @@ impl People {
     }
 
     /// The presences to send to a new neighbour: the latest one from each node of each online user.
-    pub fn for_newcomer(&self, unix_ms: u64) -> Vec<Presence> {
+    pub(crate) fn for_newcomer(&self, unix_ms: u64) -> Vec<Presence> {
         let nodes = self.online().flat_map(|(_, person)| person.nodes.values());
         nodes.filter(|node| node.ends_ms() > unix_ms).take(NEWCOMER_MAX).cloned().collect()
     }
@@ -188,7 +188,7 @@ const NEWCOMER_MAX: usize = 500;
 
 impl Person {
     /// The latest presence from the user's node with the incarnation `start`.
-    pub fn said_by(&self, start: u64) -> Option<&Presence> {
+    pub(crate) fn said_by(&self, start: u64) -> Option<&Presence> {
         self.nodes.get(&start)
     }
 

@@ -73,7 +73,7 @@ impl Stored {
     }
 
     /// Requeues the changes of a record that could not be stored. Changes made since then take precedence.
-    pub fn put_back(&mut self, record: &[u8]) {
+    pub(crate) fn put_back(&mut self, record: &[u8]) {
         if let Some(change) = Change::read(record) {
             self.new.splice(0..0, change.values);
         }

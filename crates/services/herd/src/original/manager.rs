@@ -71,7 +71,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(4);
 impl Manager {
     pub const PORT: u16 = 8338;
     /// The default DHT port.
-    pub const TABLE_PORT: u16 = 8339;
+    pub(crate) const TABLE_PORT: u16 = 8339;
 
     /// Creates a manager. `port` identifies its client port within the agent, and must not be used for
     /// anything else. `has_contacts` says whether the DHT node has bootstrap nodes.
@@ -188,7 +188,7 @@ impl Manager {
     }
 
     /// Handles an event of the DHT, and returns whether it belongs to one of this manager's searches.
-    pub fn table_event(&mut self, now: Time, event: &DhtEvent, table: &mut Dht) -> bool {
+    pub(crate) fn table_event(&mut self, now: Time, event: &DhtEvent, table: &mut Dht) -> bool {
         match event {
             DhtEvent::Published { key, slot, .. } => {
                 for ping in self.pings.values_mut() {

@@ -107,7 +107,7 @@ impl Grid {
     }
 
     /// The control port of the clients' box.
-    pub fn clients_control(&self) -> SocketAddr {
+    pub(crate) fn clients_control(&self) -> SocketAddr {
         control_of(self.clients_address())
     }
 
@@ -119,7 +119,7 @@ impl Grid {
     }
 
     /// The id of a client's agent.
-    pub fn client_name(number: usize) -> String {
+    pub(crate) fn client_name(number: usize) -> String {
         format!("client-{}", number + 1)
     }
 

@@ -190,7 +190,7 @@ impl Writes {
     }
 
     /// Rolls back the tentative writes and replays them in stamp order.
-    pub fn redo(&mut self) {
+    pub(crate) fn redo(&mut self) {
         self.songs = self.committed_songs.clone();
         for write in self.tentative.values() {
             apply(&mut self.songs, write);
@@ -225,7 +225,7 @@ impl Writes {
     }
 
     /// Whether a server has retired.
-    pub fn has_retired(&self, server: u32) -> bool {
+    pub(crate) fn has_retired(&self, server: u32) -> bool {
         let mut all = self.committed.iter().chain(self.tentative.values());
         all.any(|write| write.stamp.server == server && matches!(write.change, Change::Retire { .. }))
     }
@@ -236,12 +236,12 @@ impl Writes {
     }
 
     /// The tentative writes, in stamp order.
-    pub fn tentative(&self) -> impl Iterator<Item = &Write> {
+    pub(crate) fn tentative(&self) -> impl Iterator<Item = &Write> {
         self.tentative.values()
     }
 
     /// The playlist after applying all writes.
-    pub fn songs(&self) -> &Songs {
+    pub(crate) fn songs(&self) -> &Songs {
         &self.songs
     }
 }

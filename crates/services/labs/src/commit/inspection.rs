@@ -25,7 +25,7 @@ impl Commit {
     }
 
     /// Whether this server has crashed on a master's command.
-    pub fn has_crashed(&self) -> bool {
+    pub(crate) fn has_crashed(&self) -> bool {
         self.driver.has_stopped()
     }
 

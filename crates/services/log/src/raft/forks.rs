@@ -41,7 +41,7 @@ impl Raft {
     /// Assumes that no disk is ever rolled back, to test that the checkers detect the resulting forks.
     #[doc(hidden)]
     #[must_use]
-    pub fn without_fork_checks(mut self) -> Self {
+    pub(crate) fn without_fork_checks(mut self) -> Self {
         self.forks.are_checked = false;
         self
     }

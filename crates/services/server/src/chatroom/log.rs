@@ -73,7 +73,7 @@ impl MessageLog {
 
     /// As [`MessageLog::new`], but a full log drops its oldest messages, at most an eighth of the log at a
     /// time.
-    pub fn dropping_oldest(bytes_max: usize) -> Self {
+    pub(crate) fn dropping_oldest(bytes_max: usize) -> Self {
         let chunk_bytes = (bytes_max / 8).clamp(1, CHUNK_BYTES);
         let growing = Chunk::new(chunk_bytes.min(FIRST_CHUNK_BYTES));
         Self { growing, chunk_bytes, evicts: true, ..Self::new(bytes_max) }

@@ -186,7 +186,7 @@ impl Resolver {
 
 impl Reactor {
     /// Replaces the system resolver with `look_up`.
-    pub fn look_up_by(&mut self, look_up: LookUp) {
+    pub(crate) fn look_up_by(&mut self, look_up: LookUp) {
         self.names.look_up = look_up;
     }
 

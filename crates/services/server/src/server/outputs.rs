@@ -123,13 +123,13 @@ pub struct Outputs {
 
 impl Outputs {
     /// Allocates a connection id.
-    pub fn new_conn(&mut self) -> ConnId {
+    pub(crate) fn new_conn(&mut self) -> ConnId {
         self.conns_used += 1;
         ConnId(self.conns_used)
     }
 
     /// Allocates a listener id.
-    pub fn new_listener(&mut self) -> ListenerId {
+    pub(crate) fn new_listener(&mut self) -> ListenerId {
         ListenerId(self.new_conn().0)
     }
 
@@ -146,7 +146,7 @@ impl Outputs {
 
     /// Notes that `conn`, which an agent owns, has new data to send. Do not call this again for `conn` until
     /// the host has taken it with `next_touched_outside`.
-    pub fn touch_outside(&mut self, conn: ConnId) {
+    pub(crate) fn touch_outside(&mut self, conn: ConnId) {
         self.touched_outside.push_back(conn);
     }
 

@@ -56,7 +56,7 @@ impl<F: Files> LogStore<F> {
     /// Adds the new losses of a log that has just been opened to its notice. Returns the notice's path, if
     /// there is one.
     #[doc(hidden)]
-    pub fn note_losses(&self, recovered: &Recovered) -> Result<Option<PathBuf>, StoreError> {
+    pub(crate) fn note_losses(&self, recovered: &Recovered) -> Result<Option<PathBuf>, StoreError> {
         let exists = self.update_notice(recovered).map_err(|source| {
             FileError { doing: "write to", name: NOTICE.to_owned(), source }.at(&self.path)
         })?;

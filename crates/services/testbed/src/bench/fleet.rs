@@ -128,7 +128,7 @@ impl Fleet {
     }
 
     /// Waits for each of the servers `ids` in turn to report exactly the servers `expected` as alive.
-    pub fn await_alive(&self, ids: &[usize], expected: &[usize]) -> anyhow::Result<Vec<Master>> {
+    pub(crate) fn await_alive(&self, ids: &[usize], expected: &[usize]) -> anyhow::Result<Vec<Master>> {
         let deadline = Instant::now() + READY_TIMEOUT;
         ids.iter()
             .map(|&id| self.await_server(id, expected, deadline).map_err(|e| self.explain(id, e)))

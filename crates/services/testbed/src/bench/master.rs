@@ -9,7 +9,7 @@ use anyhow::Context;
 use memchr::memchr;
 
 /// How long a server may take to respond before it is considered hung.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 256 * 1024;
 
 /// A connection to a server's master port.

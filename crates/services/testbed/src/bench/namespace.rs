@@ -10,7 +10,7 @@ use anyhow::Context;
 use super::require;
 
 /// Re-executes this program in a new network namespace, unless it is already in one.
-pub fn enter_namespace() -> anyhow::Result<()> {
+pub(crate) fn enter_namespace() -> anyhow::Result<()> {
     if std::env::var_os(INSIDE).is_none() {
         let mut command = Command::new("unshare");
         command.arg("--net");

@@ -34,7 +34,7 @@ pub fn sorted(samples: &[f64]) -> Vec<f64> {
 }
 
 /// The smallest and the largest sample.
-pub fn range(samples: &[f64]) -> (f64, f64) {
+pub(crate) fn range(samples: &[f64]) -> (f64, f64) {
     let sorted = sorted(samples);
     (sorted.first().copied().unwrap_or(f64::NAN), sorted.last().copied().unwrap_or(f64::NAN))
 }

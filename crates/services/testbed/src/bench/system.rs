@@ -97,7 +97,7 @@ impl System {
 
     /// Whether the end of a run can be detected by polling `status`. Otherwise `get` is polled, which slows
     /// the server down.
-    pub fn has_status(&self) -> bool {
+    pub(crate) fn has_status(&self) -> bool {
         match self {
             Self::Ours | Self::Overlay | Self::Bare | Self::Naive => true,
             Self::Process(process) => process.has_status,
@@ -144,7 +144,7 @@ impl System {
 }
 
 /// Splits a line into words as a shell does, honouring quotes and backslashes.
-pub fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
+pub(crate) fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;

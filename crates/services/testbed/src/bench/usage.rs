@@ -87,7 +87,7 @@ impl Memory {
 }
 
 /// The peak memory of a group's leader, in KiB.
-pub fn resident_kib_max(group: i32) -> Option<u64> {
+pub(crate) fn resident_kib_max(group: i32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{group}/status")).ok()?;
     Some(field(&status, "VmHWM")).filter(|&kib| kib > 0)
 }
@@ -105,7 +105,7 @@ fn processes_of(groups: &[i32]) -> anyhow::Result<Vec<(usize, PathBuf)>> {
 }
 
 /// Whether a process was stopped by a signal; always false without `/proc`.
-pub fn is_stopped(pid: i32) -> bool {
+pub(crate) fn is_stopped(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(')').is_some_and(|(_, fields)| fields.trim_start().starts_with('T'))
 }

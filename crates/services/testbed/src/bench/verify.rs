@@ -9,10 +9,10 @@ const NUMBER_DIGITS: usize = 8;
 /// The smallest size at which every message is unique.
 pub const MESSAGE_BYTES_MIN: usize = SENDER_DIGITS + NUMBER_DIGITS + 2;
 /// The maximum number of messages per sender.
-pub const MESSAGES_MAX: u64 = 100_000_000;
+pub(crate) const MESSAGES_MAX: u64 = 100_000_000;
 
 /// Appends message `number` of `sender` to `to`, padded to exactly `bytes` bytes.
-pub fn push_message(to: &mut Vec<u8>, sender: usize, number: u64, bytes: usize) {
+pub(crate) fn push_message(to: &mut Vec<u8>, sender: usize, number: u64, bytes: usize) {
     let end = to.len() + bytes;
     push_decimal(to, sender as u64, SENDER_DIGITS);
     to.push(b'.');
@@ -84,12 +84,12 @@ impl Expected {
 }
 
 /// Parses the sequence number of a complete message.
-pub fn number_of(message: &[u8]) -> Option<u64> {
+pub(crate) fn number_of(message: &[u8]) -> Option<u64> {
     sender_and_number(message).map(|(_, number)| number)
 }
 
 /// Parses the sender and the sequence number of a complete message.
-pub fn sender_and_number(message: &[u8]) -> Option<(usize, u64)> {
+pub(crate) fn sender_and_number(message: &[u8]) -> Option<(usize, u64)> {
     let (sender, rest) = message.split_at_checked(SENDER_DIGITS)?;
     let (number, filler) = rest.strip_prefix(b".")?.split_at_checked(NUMBER_DIGITS)?;
     let is_whole = filler.strip_prefix(b".")?.iter().all(|&byte| byte == b'x');

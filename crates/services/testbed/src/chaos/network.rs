@@ -75,7 +75,7 @@ impl Network {
 /// Network partitions and address changes.
 impl Network {
     /// Adds a second bridge, which serves as the other side of a partition ([`Network::split_off`]).
-    pub fn add_other_side(&self) -> anyhow::Result<()> {
+    pub(crate) fn add_other_side(&self) -> anyhow::Result<()> {
         ip(&["link", "add", OTHER_SIDE, "type", "bridge"])?;
         ip(&["link", "set", OTHER_SIDE, "up"])
     }
@@ -91,7 +91,7 @@ impl Network {
     }
 
     /// Replaces a server's address with `Network::host(number)`, and adds a default route.
-    pub fn set_address(&self, server: usize, number: usize) -> anyhow::Result<()> {
+    pub(crate) fn set_address(&self, server: usize, number: usize) -> anyhow::Result<()> {
         let (name, address) = (name_of(server), Self::host(number));
         ip(&["-n", &name, "address", "flush", "dev", "eth0"])?;
         // Derive the MAC address from the IP address, so that stale ARP entries do not send packets to the
@@ -122,7 +122,7 @@ impl Network {
 }
 
 /// Fails if this user cannot create network namespaces.
-pub fn check() -> anyhow::Result<()> {
+pub(crate) fn check() -> anyhow::Result<()> {
     let mut tried = in_namespaces();
     tried.args(["sh", "-c", "mount -t tmpfs tmpfs /run && ip netns add one && ip link add one type bridge"]);
     let tried = tried.stdin(Stdio::null()).output().context(
@@ -138,7 +138,7 @@ pub fn check() -> anyhow::Result<()> {
 
 /// Re-executes this program with `arguments` in new namespaces, and waits for it. The child's standard input
 /// is closed when this process exits.
-pub fn enter(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
+pub(crate) fn enter(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     check().context("cannot inject partitions or full disks; skip them with --faults kill,freeze")?;
     let program = std::env::current_exe().context("cannot find the path of this executable")?;
     // Only this process holds the write end of the pipe, so the child notices when this process exits, even

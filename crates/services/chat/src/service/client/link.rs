@@ -95,7 +95,7 @@ impl Client {
     /// Starts a new client instance, to prepare for a [`Client::connect`] to another cluster. The client
     /// remembers which messages it has received. Messages that were sent but not answered may or may not have
     /// been accepted, and are reported with [`ErrorCode::ClientForgotten`].
-    pub fn start_new_instance(&mut self, now: Time) {
+    pub(crate) fn start_new_instance(&mut self, now: Time) {
         self.now = now;
         self.hang_up();
         self.places.leave();
@@ -114,7 +114,7 @@ impl Client {
     }
 
     /// Adds servers that discovery has found.
-    pub fn discovered(&mut self, now: Time, servers: &[SocketAddr]) {
+    pub(crate) fn discovered(&mut self, now: Time, servers: &[SocketAddr]) {
         self.now = now;
         self.add_servers(servers.iter().copied());
         if matches!(self.link, Link::Waiting { .. }) {

@@ -24,7 +24,7 @@ impl State {
 
     /// Whether the user is a guest whose password hash is unknown, because they have never logged in here or
     /// the password is outdated.
-    pub fn has_never_logged_in(&self, user: UserId) -> bool {
+    pub(crate) fn has_never_logged_in(&self, user: UserId) -> bool {
         self.users.get(&user).is_some_and(|user| user.hash == HASH_UNKNOWN)
     }
 

@@ -174,7 +174,7 @@ impl State {
     }
 
     /// The conversations of another cluster with imported messages that `user` has not read yet.
-    pub fn unread_imports(
+    pub(crate) fn unread_imports(
         &self,
         user: UserId,
         from: &Origin,

@@ -7,7 +7,7 @@ use super::{ACQUAINTANCES_MAX, ConversationId, ForeignName, Kind, NameOwner, Sta
 
 impl State {
     /// The users who share a conversation with `user`. The search ends after [`ACQUAINTANCES_MAX`] of them.
-    pub fn acquaintances(&self, user: UserId) -> BTreeSet<UserId> {
+    pub(crate) fn acquaintances(&self, user: UserId) -> BTreeSet<UserId> {
         self.acquaintances_with_cost(user).0
     }
 

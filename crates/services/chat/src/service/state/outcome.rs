@@ -137,7 +137,7 @@ encoded! {
 
 impl Refused {
     /// Whether the rejection is permanent, and therefore consumes the message number.
-    pub fn is_permanent(self) -> bool {
+    pub(crate) fn is_permanent(self) -> bool {
         !matches!(
             self,
             Self::InboxFull | Self::TooMany | Self::OutOfOrder { .. } | Self::Forgotten | Self::Changed

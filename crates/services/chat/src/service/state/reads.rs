@@ -103,7 +103,7 @@ impl State {
 
     /// Completes a read from the rows of a range scan, continuing into pages that are in memory. `wanted` is
     /// the request that was returned with the scan. Messages removed since then are skipped.
-    pub fn finish_read(&self, wanted: &ReadRequest, rows: &[Row]) -> Messages {
+    pub(crate) fn finish_read(&self, wanted: &ReadRequest, rows: &[Row]) -> Messages {
         let Some(mut range) = RangeReader::begin(self, wanted) else { return Messages::default() };
         let begun_at = if wanted.backwards { wanted.upto } else { wanted.from };
         for row in rows {

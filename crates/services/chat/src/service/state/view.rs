@@ -70,7 +70,7 @@ encoded! {
 impl State {
     /// Turns the directory's state into a view. [`merge`](Self::merge) adds the other shards.
     #[must_use]
-    pub fn into_view(mut self) -> Self {
+    pub(crate) fn into_view(mut self) -> Self {
         self.sharding.view = Some(View::default());
         for id in self.sharding.rosters.keys().copied().collect::<Vec<_>>() {
             self.sharding.compare_copy(id);

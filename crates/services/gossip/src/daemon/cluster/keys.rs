@@ -111,7 +111,7 @@ impl Key {
     }
 
     /// The key in base64. Treat the result as a secret.
-    pub fn to_text(self) -> String {
+    pub(crate) fn to_text(self) -> String {
         STANDARD.encode(self.0)
     }
 

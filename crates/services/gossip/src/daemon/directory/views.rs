@@ -66,7 +66,7 @@ impl Directory {
     }
 
     /// Looks up a member in the catalog by name, ignoring case.
-    pub fn member_in_any_case(&self, name: &str) -> Option<&Member> {
+    pub(crate) fn member_in_any_case(&self, name: &str) -> Option<&Member> {
         self.node(name).or_else(|| self.nodes().find(|member| member.name.eq_ignore_ascii_case(name)))
     }
 
@@ -86,7 +86,7 @@ impl Directory {
     }
 
     /// The instances of a name returned by [`Self::names`].
-    pub fn instances_of_name<'a>(&'a self, name: Name<'a>) -> impl Iterator<Item = Instance<'a>> {
+    pub(crate) fn instances_of_name<'a>(&'a self, name: Name<'a>) -> impl Iterator<Item = Instance<'a>> {
         self.instances_of(Some(name.0))
     }
 
@@ -96,12 +96,12 @@ impl Directory {
     }
 
     /// The services of a member.
-    pub fn services_of(&self, member: &str) -> impl Iterator<Item = Instance<'_>> {
+    pub(crate) fn services_of(&self, member: &str) -> impl Iterator<Item = Instance<'_>> {
         self.visible_entry(member).into_iter().flat_map(Instance::all_of).filter(|it| self.shows(it))
     }
 
     /// All service instances, grouped by member.
-    pub fn all_instances(&self) -> impl Iterator<Item = Instance<'_>> {
+    pub(crate) fn all_instances(&self) -> impl Iterator<Item = Instance<'_>> {
         self.visible_entries().flat_map(Instance::all_of).filter(|it| self.shows(it))
     }
 
@@ -110,7 +110,7 @@ impl Directory {
     }
 
     /// The checks of a member and its services, excluding the built-in [`liveness`] check.
-    pub fn checks_of(&self, member: &str) -> impl Iterator<Item = &Check> {
+    pub(crate) fn checks_of(&self, member: &str) -> impl Iterator<Item = &Check> {
         let entry = self.visible_entry(member).filter(|entry| entry.listed().is_some());
         entry.into_iter().flat_map(move |entry| {
             entry.checks.values().map(Deref::deref).filter(move |check| self.shows_check(entry, check))
@@ -138,7 +138,7 @@ impl Directory {
     }
 
     /// The events whose filters match this member.
-    pub fn own_events(&self) -> impl Iterator<Item = &Event> {
+    pub(crate) fn own_events(&self) -> impl Iterator<Item = &Event> {
         let own = self.events.iter().filter(|known| known.matches_own);
         own.map(|known| &known.event).filter(|event| self.shows_event(event))
     }

@@ -146,12 +146,12 @@ impl LocalClients {
     }
 
     /// Takes the next datagram to send.
-    pub fn next_datagram(&mut self) -> Option<Datagram> {
+    pub(crate) fn next_datagram(&mut self) -> Option<Datagram> {
         self.channel.next_datagram()
     }
 
     /// Takes the next notification for the daemon.
-    pub fn next_happened(&mut self) -> Option<Happened> {
+    pub(crate) fn next_happened(&mut self) -> Option<Happened> {
         self.happened.pop_front()
     }
 

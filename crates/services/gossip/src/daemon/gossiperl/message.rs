@@ -247,7 +247,7 @@ impl Published {
 
     /// The message's first string field, or an empty value if there is none. It is displayed instead of the
     /// whole message, because only the applications know its schema.
-    pub fn first_text(&self) -> Bytes {
+    pub(crate) fn first_text(&self) -> Bytes {
         let payload =
             Envelope::read(&mut Reader::new(&self.envelope)).and_then(|it| from_base64(&it.payload));
         let text = payload.and_then(|payload| {
@@ -264,7 +264,7 @@ impl Published {
     }
 
     /// Decodes an envelope received from another member. Returns `None` if it is not an application message.
-    pub fn of_envelope(bytes: &Bytes) -> Option<Self> {
+    pub(crate) fn of_envelope(bytes: &Bytes) -> Option<Self> {
         match decode(bytes) {
             Ok((Message::Published(published), length)) if length == bytes.len() => Some(published),
             _ => None,

@@ -92,11 +92,11 @@ impl Overlay {
         }
     }
 
-    pub fn next_datagram(&mut self) -> Option<Datagram> {
+    pub(crate) fn next_datagram(&mut self) -> Option<Datagram> {
         self.clients.next_datagram()
     }
 
-    pub fn next_happened(&mut self) -> Option<Happened> {
+    pub(crate) fn next_happened(&mut self) -> Option<Happened> {
         self.clients.next_happened()
     }
 

@@ -184,7 +184,7 @@ impl Settings {
     }
 
     /// The port for local clients.
-    pub fn local_port(&self) -> u16 {
+    pub(crate) fn local_port(&self) -> u16 {
         match &self.multicast {
             Some(Multicast { local_port: 0, .. }) => self.port.saturating_add(1),
             Some(multicast) => multicast.local_port,

@@ -73,7 +73,7 @@ impl Statistics {
         });
     }
 
-    pub fn record_failed(&mut self, now: Time) {
+    pub(crate) fn record_failed(&mut self, now: Time) {
         self.change(now, |counts| counts.failed += 1);
     }
 

@@ -37,7 +37,7 @@ impl Follower {
     }
 
     /// Handles a broadcast. A broadcast never gets a reply, because its source can be forged.
-    pub fn received_by_all(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
+    pub(crate) fn received_by_all(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
         match self.read_packet(at, me, bytes) {
             Some(Packet::Message(message)) => {
                 self.take(at, message, false);
@@ -113,7 +113,7 @@ impl Follower {
     }
 
     /// The messages that were evicted from the history and must be deleted from disk.
-    pub fn take_dropped(&mut self) -> Vec<MessageId> {
+    pub(crate) fn take_dropped(&mut self) -> Vec<MessageId> {
         self.history.take_dropped()
     }
 }

@@ -83,7 +83,7 @@ impl Keyring {
     /// Adds the keys from a response and returns the new ones. The sender does not matter, because each key
     /// is signed by its creator. If the keyring is full, the received keys are ignored, so that responses
     /// cannot evict existing keys.
-    pub fn take_answer(&mut self, me: &Identity, answer: &[u8]) -> Vec<KeyId> {
+    pub(crate) fn take_answer(&mut self, me: &Identity, answer: &[u8]) -> Vec<KeyId> {
         let Ok(Response { ephemeral, sealed }) = Reader::copying(answer).read_all() else {
             return Vec::new();
         };

@@ -92,7 +92,7 @@ impl Node {
     }
 
     /// Starts reading the group directory. The names arrive as [`NodeEvent::Listed`].
-    pub fn list_groups(&mut self, now: Time) -> Result<Search, CommandError> {
+    pub(crate) fn list_groups(&mut self, now: Time) -> Result<Search, CommandError> {
         let list = self.dht.as_mut().and_then(|dht| dht.groups(now).ok()).ok_or(CommandError::Busy)?;
         self.lists.insert(list, SortedSet::new());
         self.settle_dht(now);
@@ -204,7 +204,7 @@ impl Node {
     }
 
     /// Joins a group's overlay through some of the nodes in `others`.
-    pub fn join_followers(&mut self, now: Time, id: GroupId, mut others: Vec<SocketAddr>) {
+    pub(crate) fn join_followers(&mut self, now: Time, id: GroupId, mut others: Vec<SocketAddr>) {
         let Some(group) = self.groups.get(&id) else { return };
         let own = self.address();
         others.retain(|address| *address != own);

@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// The direct conversation with a user, if there is one.
-    pub fn find_direct(&self, person: PersonId) -> Option<GroupId> {
+    pub(crate) fn find_direct(&self, person: PersonId) -> Option<GroupId> {
         let (other, id) = self.direct.range((person, GroupId([0; 32]))..).next()?;
         (*other == person).then_some(*id)
     }

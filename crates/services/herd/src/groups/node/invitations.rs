@@ -71,7 +71,7 @@ impl Node {
 
     /// Creates an invitation. If it has limits, a holder becomes a member only once this node receives their
     /// request to join.
-    pub fn invite_limited(
+    pub(crate) fn invite_limited(
         &mut self,
         now: Time,
         id: GroupId,
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Closes one or all of a group's invitations. Users who have already joined stay members.
-    pub fn close_invitations(
+    pub(crate) fn close_invitations(
         &mut self,
         now: Time,
         id: GroupId,

@@ -60,7 +60,7 @@ pub struct Membership {
 pub(crate) const NOT_ADMITTED: &str = ". You are not a member yet: wait until the inviter's node is online";
 
 impl Node {
-    pub fn next_status(&mut self) -> Option<StatusEvent> {
+    pub(crate) fn next_status(&mut self) -> Option<StatusEvent> {
         self.status.pop_first()
     }
 
@@ -70,7 +70,7 @@ impl Node {
 
     /// The other nodes that this node uses as relays, whether or not they are reachable. A host name appears
     /// as its [placeholder](ovid_agent::grid::hosts).
-    pub fn relay_addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn relay_addresses(&self) -> Vec<SocketAddr> {
         self.relays.addresses().collect()
     }
 

@@ -60,7 +60,7 @@ impl Node {
     }
 
     /// Follows the public group of this name, even if a private group has the same name.
-    pub fn follow_public(&mut self, now: Time, name: &str) -> Result<GroupId, CommandError> {
+    pub(crate) fn follow_public(&mut self, now: Time, name: &str) -> Result<GroupId, CommandError> {
         self.add_new(now, name.strip_prefix('#').unwrap_or(name).parse()?, &[])
     }
 
@@ -100,7 +100,7 @@ impl Node {
     }
 
     /// Opens the direct conversation with a user whom this node has met.
-    pub fn follow_person(&mut self, now: Time, person: PersonId) -> Result<GroupId, CommandError> {
+    pub(crate) fn follow_person(&mut self, now: Time, person: PersonId) -> Result<GroupId, CommandError> {
         if let Some(id) = self.find_direct(person) {
             return Ok(id);
         }
@@ -211,7 +211,7 @@ impl Node {
     }
 
     /// Unfollows a group and deletes its messages. The mail in the outbox is still delivered.
-    pub fn unfollow(&mut self, now: Time, id: GroupId) -> Result<(), CommandError> {
+    pub(crate) fn unfollow(&mut self, now: Time, id: GroupId) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
         group.follower.say_farewell(at, &self.me);

@@ -195,7 +195,7 @@ impl Node {
     }
 
     /// Changes a group's policy, if the user is allowed to.
-    pub fn change_policy(
+    pub(crate) fn change_policy(
         &mut self,
         now: Time,
         id: GroupId,

@@ -84,7 +84,7 @@ impl LinkManager {
     }
 
     /// Whether masters must be paused: a live peer's link is congested but still making progress.
-    pub fn congested(&self, now: Time) -> bool {
+    pub(crate) fn congested(&self, now: Time) -> bool {
         self.peers.iter().filter(|peer| !peer.suspected).filter_map(|peer| peer.link).any(|conn| {
             self.links
                 .get(&conn)

@@ -26,7 +26,7 @@ struct Host {
 /// The number of ports per member: one each for peers, HTTP and DNS.
 const PORTS: usize = 3;
 /// The number of spare addresses. It is kept small so that a released address is soon reused by another host.
-pub const FREE: usize = 5;
+pub(crate) const FREE: usize = 5;
 
 impl Hosts {
     pub fn new(members: usize, base_port: u16, has_namespaces: bool) -> Self {
@@ -66,12 +66,12 @@ impl Hosts {
     }
 
     /// Assigns address `number` to a host, and returns the number of its previous address.
-    pub fn set_address(&self, member: usize, number: usize) -> usize {
+    pub(crate) fn set_address(&self, member: usize, number: usize) -> usize {
         self.hosts[member].address.swap(number, Ordering::SeqCst)
     }
 
     /// Records a start of a member, and returns the new start count.
-    pub fn begin_life(&self, member: usize) -> u32 {
+    pub(crate) fn begin_life(&self, member: usize) -> u32 {
         self.hosts[member].life.fetch_add(1, Ordering::SeqCst) + 1
     }
 

@@ -174,7 +174,7 @@ impl Overlays {
     }
 
     /// Marks an overlay as part of the daemon's configuration, so that clients cannot change it.
-    pub fn set_configured(&mut self, name: &str) {
+    pub(crate) fn set_configured(&mut self, name: &str) {
         if let Some(entry) = self.overlays.get_mut(name) {
             entry.is_configured = true;
         }
@@ -244,7 +244,7 @@ impl Overlays {
     }
 
     /// Takes the next action for the daemon to perform.
-    pub fn next_output(&mut self) -> Option<Output> {
+    pub(crate) fn next_output(&mut self) -> Option<Output> {
         self.outputs.pop_front().or_else(|| {
             self.overlays.iter_mut().find_map(|(name, Entry { overlay, .. })| {
                 let name = || name.clone();

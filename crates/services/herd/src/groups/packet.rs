@@ -11,7 +11,7 @@ use super::policy::Setting;
 use super::presence::Presence;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Packet {
+pub(crate) enum Packet {
     /// Broadcast: a new message.
     Message(Message),
     /// Broadcast: a user's presence.
@@ -52,6 +52,13 @@ pub enum Packet {
     /// reply is `Keys`.
     KeyRequest(Bytes),
     Keys(Bytes),
+    /// Broadcast: the messages that the signer has stored and can decrypt.
+    Receipt(Signed<Vec<Run>>),
+    /// Sent before a `Missed` packet, to vouch for the messages whose authors have since lost write
+    /// permission. Contains the hashes of those messages.
+    Vouch(Signed<Vec<[u8; 32]>>),
+    /// Mail: the settings that allow the sender to write, and the key of the sender's messages.
+    Grant(Vec<Setting>, Bytes),
 }
 
 encoded! {
@@ -66,28 +73,16 @@ encoded! {
         8 => Settings { settings, wants_yours },
         9 => KeyRequest(request),
         10 => Keys(keys),
+        // Nodes of version 0.1 ignore the packets from here on.
+        11 => Receipt(receipt),
+        12 => Vouch(hashes),
+        13 => Grant(settings, key),
     }
 }
 
-/// The packets that were added after version 0.1. Nodes of that version ignore them. They are a separate enum
-/// because adding variants to [`Packet`] would break the public API. Their tags start after those of
-/// `Packet`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Extension {
-    /// Broadcast: the messages that the signer has stored and can decrypt.
-    Receipt(Signed<Vec<Run>>),
-    /// Sent before a `Missed` packet, to vouch for the messages whose authors have since lost write
-    /// permission. Contains the hashes of those messages.
-    Vouch(Signed<Vec<[u8; 32]>>),
-    /// Mail: the settings that allow the sender to write, and the key of the sender's messages.
-    Grant(Vec<Setting>, Bytes),
-}
-
-encoded! { enum Extension { 11 => Receipt(receipt), 12 => Vouch(hashes), 13 => Grant(settings, key) } }
-
 /// A value that a user has signed for one purpose in one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Signed<T> {
+pub(crate) struct Signed<T> {
     pub author: PersonId,
     pub content: T,
     signature: Signature,
@@ -113,5 +108,26 @@ impl<T: Encoded> Encoded for Signed<T> {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
         Ok(Self { author: reader.read()?, content: reader.read()?, signature: reader.read()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_receipts_vouches_and_grants_stay_the_same() {
+        let (author, group) = (Identity::of_seed([1; 32]), GroupId(Default::default()));
+        let receipt = Signed::new(b"", group, &author, Vec::new());
+        let vouch = Signed::new(b"", group, &author, Vec::new());
+        let signed = [author.id().encoded(), vec![0], receipt.signature.encoded()].concat();
+        for (packet, bytes) in [
+            (Packet::Receipt(receipt), [&[11], &signed[..]].concat()),
+            (Packet::Vouch(vouch), [&[12], &signed[..]].concat()),
+            (Packet::Grant(Vec::new(), Bytes::from_static(b"k")), vec![13, 0, 1, b'k']),
+        ] {
+            assert_eq!(packet.encoded(), bytes);
+            assert_eq!(Reader::copying(&bytes).read_all(), Ok(packet));
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::groups::clock::Moment;
 use crate::groups::group::Access;
 use crate::groups::history::Refused;
 use crate::groups::message::{Message, MessageId};
-use crate::groups::packet::{Extension, Packet};
+use crate::groups::packet::Packet;
 use crate::groups::policy::{self, GroupPolicy, Setting};
 use crate::groups::presence::{Change, Presence};
 
@@ -119,31 +119,27 @@ impl Follower {
 }
 
 impl Follower {
-    /// Decrypts and decodes a packet. Returns `None` if it is malformed or is an `Extension`, which this
-    /// function handles itself.
+    /// Decrypts and decodes a packet. Receipts, grants and vouches mean the same however they arrive, so this
+    /// function handles them itself. Returns `None` for those, and for a malformed packet.
     pub(super) fn read_packet(&mut self, at: Moment, me: &Me, bytes: &Bytes) -> Option<Packet> {
         let bytes = self.encryption.open_packet(bytes).unwrap_or_default();
-        self.mail.sender = None;
-        if let Ok(packet) = Reader::copying(&bytes).read_all() {
-            self.mail.sender = match &packet {
-                Packet::Message(message) => Some(message.id.stream.author),
-                Packet::Presence(presence) => Some(presence.from.author),
-                Packet::Settings { settings, .. } => settings.first().map(|setting| setting.author),
-                _ => None,
-            };
-            return Some(packet);
-        }
-        match Reader::copying(&bytes).read_all() {
-            Ok(Extension::Receipt(receipt)) => {
-                self.mail.sender = Some(receipt.author);
-                self.take_receipt(me.identity.id(), &receipt);
-            }
-            Ok(Extension::Grant(settings, key)) => {
+        let packet = Reader::copying(&bytes).read_all().ok();
+        self.mail.sender = match &packet {
+            Some(Packet::Message(message)) => Some(message.id.stream.author),
+            Some(Packet::Presence(presence)) => Some(presence.from.author),
+            Some(Packet::Settings { settings, .. }) => settings.first().map(|setting| setting.author),
+            Some(Packet::Receipt(receipt)) => Some(receipt.author),
+            _ => None,
+        };
+        match packet {
+            Some(Packet::Receipt(receipt)) => self.take_receipt(me.identity.id(), &receipt),
+            Some(Packet::Grant(settings, key)) => {
                 self.take_settings(at, settings);
                 self.take_grant(at.now, me, &key);
             }
-            Ok(Extension::Vouch(vouch)) => self.take_vouch(at, vouch),
-            Err(_) => self.counts.misunderstood += 1,
+            Some(Packet::Vouch(vouch)) => self.take_vouch(at, vouch),
+            Some(packet) => return Some(packet),
+            None => self.counts.misunderstood += 1,
         }
         None
     }
@@ -233,12 +229,12 @@ impl Follower {
         }
     }
 
-    pub(super) fn send_to_all(&mut self, packet: &impl Encoded) {
+    pub(super) fn send_to_all(&mut self, packet: &Packet) {
         let bytes = self.encryption.seal_packet(packet.encoded());
         self.sends.push_back(Transmission::ToAll(bytes));
     }
 
-    pub(super) fn send(&mut self, to: SocketAddr, packet: &impl Encoded) {
+    pub(super) fn send(&mut self, to: SocketAddr, packet: &Packet) {
         let bytes = self.encryption.seal_packet(packet.encoded());
         self.sends.push_back(Transmission::To(to, bytes));
     }

@@ -19,7 +19,7 @@ use crate::groups::group::Access;
 use crate::groups::history::{Run, covers, runs_of};
 use crate::groups::keys::Envelope;
 use crate::groups::message::{Message, MessageId};
-use crate::groups::packet::{Extension, Packet, Signed};
+use crate::groups::packet::{Packet, Signed};
 use crate::groups::person::PersonId;
 use crate::groups::policy::Role;
 use crate::groups::relay::Slot;
@@ -112,7 +112,7 @@ impl Follower {
         let Some(envelope) = self.encryption.envelope() else { return Vec::new() };
         let answers = self.mail.answers.iter().flat_map(|(.., answers)| answers);
         let keys: Vec<_> = answers.map(|keys| Packet::Keys(keys.clone()).encoded()).collect();
-        let receipt = self.mail.receipt.iter().map(|it| Extension::Receipt(it.clone()).encoded()).collect();
+        let receipt = self.mail.receipt.iter().map(|it| Packet::Receipt(it.clone()).encoded()).collect();
         let request = self.encryption.standing_request(&me.identity).into_iter();
         let request = request.map(|request| Packet::KeyRequest(request).encoded()).collect();
         let known =
@@ -216,7 +216,7 @@ impl Follower {
 
     pub(super) fn broadcast_receipt(&mut self) {
         if let Some(receipt) = self.mail.receipt.clone() {
-            self.send_to_all(&Extension::Receipt(receipt));
+            self.send_to_all(&Packet::Receipt(receipt));
         }
     }
 

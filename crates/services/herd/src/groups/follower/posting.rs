@@ -11,7 +11,7 @@ use super::{Follower, Me};
 use crate::groups::history::covers;
 use crate::groups::keys::{Envelope, KeyId};
 use crate::groups::message::{Message, MessageId};
-use crate::groups::packet::{Extension, Packet};
+use crate::groups::packet::Packet;
 use crate::groups::person::PersonId;
 use crate::groups::policy::Setting;
 use crate::groups::relay::{Outbox, Purpose, Topic};
@@ -166,8 +166,7 @@ impl Follower {
         for (&key, &slot) in &current {
             post.outbox.post((post.topic, slot), Purpose::Key(key), post.unix_ms, || {
                 let grant = self.encryption.grant(&self.policy, key);
-                self.encryption
-                    .seal_packet(Extension::Grant(self.policy.credentials(post.me), grant).encoded())
+                self.encryption.seal_packet(Packet::Grant(self.policy.credentials(post.me), grant).encoded())
             });
         }
         post.outbox.retire(post.topic, |slot, entry| match entry.purpose {

@@ -20,7 +20,7 @@ use super::{Follower, FollowerEvent, Me};
 use crate::groups::clock::Moment;
 use crate::groups::history::{AHEAD_MS_MAX, Inventory};
 use crate::groups::message::Message;
-use crate::groups::packet::{Extension, Packet, Signed};
+use crate::groups::packet::{Packet, Signed};
 
 #[derive(Debug)]
 pub(super) struct Repair {
@@ -247,7 +247,7 @@ impl Follower {
         let is_settled = self.history.waiting() == 0;
         let doubtful: Vec<_> = messages.iter().filter(|it| self.needs_vouch(at, it)).map(hash_of).collect();
         if !doubtful.is_empty() {
-            self.send(from, &Extension::Vouch(Signed::new(VOUCH, self.id, &me.identity, doubtful)));
+            self.send(from, &Packet::Vouch(Signed::new(VOUCH, self.id, &me.identity, doubtful)));
         }
         self.send(from, &Packet::Missed { messages, is_all, is_settled });
         // If this node started the round, the neighbour's `Want` means that the histories differ, so send a

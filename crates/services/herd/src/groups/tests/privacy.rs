@@ -13,7 +13,7 @@ use crate::groups::group::{GroupRef, GroupSecret, Invitation};
 use crate::groups::history::{Limits, Run};
 use crate::groups::message::{Content, Kind};
 use crate::groups::node::NodeEvent;
-use crate::groups::packet::{Extension, Signed};
+use crate::groups::packet::{Packet, Signed};
 use crate::groups::person::Identity;
 use crate::groups::policy::PolicyChange;
 use crate::groups::secrets::Secrets;
@@ -351,7 +351,7 @@ fn only_a_members_own_signature_confirms_a_message() {
     forged.author = ben.me.identity.id();
     for (receipt, readers) in [(by(&fay), (0, 1)), (forged, (0, 1)), (by(&ann), (0, 1)), (by(&ben), (1, 0))] {
         let item =
-            ann.follower.envelope().expect("private").seal(&Extension::Receipt(receipt).encoded(), [0; 32]);
+            ann.follower.envelope().expect("private").seal(&Packet::Receipt(receipt).encoded(), [0; 32]);
         ann.follower.received_mail(at(3), &ann.me, &item);
         assert_eq!(ann.follower.readers(id), readers);
     }

@@ -67,7 +67,7 @@ pub(crate) use self::access::{
 };
 pub(crate) use self::archive::ARCHIVE_STATUS;
 use self::archive::Archive;
-pub(crate) use self::change::{Change, LogRecord, is_log_metadata};
+pub(crate) use self::change::{Change, is_log_metadata};
 pub(crate) use self::clusters::{
     AccountAnswer, AccountQuery, CLUSTER_TOKENS_FROM, ClusterSettings, Clusters, ProposalResult, SharedSecret,
 };
@@ -387,7 +387,7 @@ impl Messenger {
         if is_log_metadata(record) {
             return;
         }
-        let LogRecord { life, number, at_ms, change } = match LogRecord::decode(record) {
+        let Record { life, number, at_ms, change } = match Record::decode(record) {
             Ok(record) => record,
             Err(error) => {
                 self.halted = Some(unknown_data::error(format_args!("record {index} ({error})")));
@@ -434,7 +434,7 @@ impl Messenger {
         why: &Refusal,
         out: &mut Outbox<MessengerMessage>,
     ) {
-        let Ok(LogRecord { life, number, .. }) = LogRecord::decode(record) else { return };
+        let Ok(Record { life, number, .. }) = Record::decode(record) else { return };
         self.operator.settle((life, number), Err(why), out);
         let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
         if let Some(Waiter::Clusters(token)) = self.front.not_committed(turn, (life, number), why) {

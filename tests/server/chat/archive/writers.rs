@@ -93,7 +93,7 @@ impl Chat {
     fn commit(&mut self, command: Command) {
         let number = self.log.len() as u64 + 1;
         let at_ms = 1_700_000_000_000 + number * 1000 + self.rng.below(1000);
-        let record = Record { life: 0, number, at_ms, command: command.clone() }.encode();
+        let record = Record::new(0, number, at_ms, command.clone()).encode();
         if let Outcome::Done(effects) = self.state.apply(at_ms, command)
             && let [Effect::Posted { conversation, message }] = &effects[..]
         {

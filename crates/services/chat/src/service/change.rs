@@ -1,19 +1,6 @@
-//! Record and command types that cover all feature levels. [`Record`] and [`Command`] cover only levels 0 and
-//! 1, because they are part of the released API and cannot get new variants.
+//! The kinds of command that a [`Record`](super::Record) holds, and the feature level that each needs.
 
-use ovid_agent::WireError;
-use ovid_agent::codec::{Encoded, Reader};
-
-use super::{AccessCommand, Command, MessageKey, Record, UserId};
-
-/// A [`Record`] of any feature level.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LogRecord {
-    pub life: u64,
-    pub number: u64,
-    pub at_ms: u64,
-    pub change: Change,
-}
+use super::{AccessCommand, Command, MessageKey, UserId};
 
 /// A command of any feature level.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,33 +9,6 @@ pub(crate) enum Change {
     Access(AccessCommand),
     /// A command that posts a message, unless a message with this key was posted before.
     Keyed(MessageKey, Command),
-}
-
-impl LogRecord {
-    pub(crate) fn encode(self) -> Vec<u8> {
-        let Self { life, number, at_ms, change } = self;
-        let head = |format: u8| (format, life.to_be_bytes(), number, at_ms).encoded();
-        match change {
-            Change::Chat(command) => Record { life, number, at_ms, command }.encode(),
-            Change::Access(command) => [head(ACCESS_FORMAT), command.encoded()].concat(),
-            Change::Keyed(key, command) => [head(KEYED_FORMAT), (key, command).encoded()].concat(),
-        }
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        let [format @ (ACCESS_FORMAT | KEYED_FORMAT), rest @ ..] = bytes else {
-            let Record { life, number, at_ms, command } = Record::decode(bytes)?;
-            return Ok(Self { life, number, at_ms, change: command.into() });
-        };
-        let mut reader = Reader::copying(rest);
-        let (life, number, at_ms) = (reader.word()?, reader.read()?, reader.read()?);
-        let change = if *format == KEYED_FORMAT {
-            Change::Keyed(reader.read()?, reader.read_all()?)
-        } else {
-            Change::Access(reader.read_all()?)
-        };
-        Ok(Self { life, number, at_ms, change })
-    }
 }
 
 impl Change {
@@ -110,15 +70,11 @@ pub(super) const FEATURE_LEVEL: u8 = WEB_LEVEL;
 pub(super) const ACCESS_LEVEL: u8 = 2;
 /// The level of logouts and idempotency keys.
 pub(super) const WEB_LEVEL: u8 = 3;
-/// The first byte of a record that holds an [`AccessCommand`].
-const ACCESS_FORMAT: u8 = 3;
-/// The first byte of a record that holds a [`MessageKey`] and a [`Command`].
-const KEYED_FORMAT: u8 = 4;
 
 #[cfg(test)]
 mod tests {
     use super::super::file_import::SourceKey;
-    use super::super::{CodeHash, ConversationId, Registration, Restriction, UserId};
+    use super::super::{CodeHash, ConversationId, Record, Registration, Restriction};
     use super::*;
 
     #[test]
@@ -155,11 +111,11 @@ mod tests {
             ),
         ];
         for (hex, command) in all {
-            let record = LogRecord { life: 0x0102, number: 3, at_ms: 300, change: command.into() };
-            let bytes = bytes::Bytes::from(record.clone().encode());
+            let record = Record { life: 0x0102, number: 3, at_ms: 300, change: command.into() };
+            let bytes = bytes::Bytes::from(record.encode());
             assert_eq!(format!("{bytes:x}"), format!("03000000000000010203ac02{hex}"), "{record:?}");
-            assert_eq!(LogRecord::decode(&bytes), Ok(record));
-            assert!(LogRecord::decode(&bytes[..bytes.len() - 1]).is_err());
+            assert_eq!(Record::decode(&bytes), Ok(record));
+            assert!(Record::decode(&bytes[..bytes.len() - 1]).is_err());
         }
     }
 
@@ -169,12 +125,12 @@ mod tests {
         let key = MessageKey::new(from, "id", "bob", "hi");
         let to = super::super::Target::User(UserId(2));
         let post = Command::Post { from, to, client: None, timestamp: String::new(), payload };
-        let record = LogRecord { life: 0x0102, number: 3, at_ms: 300, change: Change::Keyed(key, post) };
-        let bytes = bytes::Bytes::from(record.clone().encode());
+        let record = Record { life: 0x0102, number: 3, at_ms: 300, change: Change::Keyed(key, post) };
+        let bytes = bytes::Bytes::from(record.encode());
         assert_eq!(
             format!("{bytes:x}"),
             "04000000000000010203ac0230346d70b9b4a9922b8fed68afe47424040300020000026869"
         );
-        assert_eq!(LogRecord::decode(&bytes), Ok(record));
+        assert_eq!(Record::decode(&bytes), Ok(record));
     }
 }

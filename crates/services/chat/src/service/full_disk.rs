@@ -5,7 +5,7 @@
 use ovid_agent::time::Time;
 use ovid_agent::{Outbox, Output, Refusal};
 
-use super::{AccessCommand, Change, Command, LogRecord, Messenger, MessengerMessage, ShardCommand};
+use super::{AccessCommand, Change, Command, Messenger, MessengerMessage, Record, ShardCommand};
 
 /// The error message that clients get.
 pub(super) const DISKS_ARE_FULL: &str =
@@ -13,7 +13,7 @@ pub(super) const DISKS_ARE_FULL: &str =
 
 /// Returns the proposal number of a record if the record adds data.
 pub(super) fn adds_data(record: &[u8]) -> Option<u64> {
-    let LogRecord { number, change, .. } = LogRecord::decode(record).ok()?;
+    let Record { number, change, .. } = Record::decode(record).ok()?;
     matches!(
         change,
         Change::Chat(

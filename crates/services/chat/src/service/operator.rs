@@ -17,7 +17,7 @@ use super::access::NOT_UPGRADED;
 use super::file_import::Destination;
 use crate::service::front::Turn;
 use crate::service::settings::Settings;
-use crate::service::{Change, Command, Effect, LogRecord, MessengerMessage, Outcome, ShardCommand};
+use crate::service::{Change, Command, Effect, MessengerMessage, Outcome, Record, ShardCommand};
 
 #[derive(Debug)]
 pub(super) struct Operator {
@@ -168,9 +168,8 @@ impl Operator {
         }
         self.proposed += 1;
         self.waiting.insert(self.proposed, request);
-        turn.out.propose(
-            LogRecord { life: self.life, number: self.proposed, at_ms: turn.unix_ms, change }.encode(),
-        );
+        turn.out
+            .propose(Record { life: self.life, number: self.proposed, at_ms: turn.unix_ms, change }.encode());
     }
 }
 

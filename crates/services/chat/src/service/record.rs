@@ -6,7 +6,7 @@ use ovid_agent::codec::{Encoded, Reader, encoded};
 
 use super::file_import::Part;
 use super::{
-    ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, ShardCommand, UserId,
+    Change, ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, ShardCommand, UserId,
 };
 
 /// A log record. It holds a command, and an identifier that lets the proposing server recognise the record.
@@ -18,7 +18,7 @@ pub struct Record {
     pub number: u64,
     /// The time of the proposal by the proposer's clock, in milliseconds since 1970 (UTC).
     pub at_ms: u64,
-    pub command: Command,
+    pub(crate) change: Change,
 }
 
 /// A change to the replicated state. Conditions that depend on the current state, such as whether a name is
@@ -175,24 +175,46 @@ encoded! { struct Origin { tag, identity } }
 encoded! { struct Imported { place, sender, group, time_ms, timestamp, payload } }
 
 impl Record {
+    pub fn new(life: u64, number: u64, at_ms: u64, command: Command) -> Self {
+        Self { life, number, at_ms, change: command.into() }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(HEADER_BYTES_ESTIMATE + self.command.estimated_len());
-        (FORMAT, self.life.to_be_bytes(), self.number, self.at_ms).put(&mut bytes);
-        self.command.put(&mut bytes);
+        let estimate = self.change.command().map_or(0, Command::estimated_len);
+        let mut bytes = Vec::with_capacity(HEADER_BYTES_ESTIMATE + estimate);
+        let format = match self.change {
+            Change::Chat(_) => FORMAT,
+            Change::Access(_) => ACCESS_FORMAT,
+            Change::Keyed(..) => KEYED_FORMAT,
+        };
+        (format, self.life.to_be_bytes(), self.number, self.at_ms).put(&mut bytes);
+        match &self.change {
+            Change::Chat(command) => command.put(&mut bytes),
+            Change::Access(command) => command.put(&mut bytes),
+            Change::Keyed(key, command) => {
+                key.put(&mut bytes);
+                command.put(&mut bytes);
+            }
+        }
         bytes
     }
 
     /// Decodes a record. Never panics, whatever the input.
-    pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let mut reader = Reader::copying(bytes);
         let format = reader.byte()?;
-        if format != FORMAT {
-            return Err(WireError::new(format!("a record of format {format}; only {FORMAT} is supported")));
+        if !(FORMAT..=KEYED_FORMAT).contains(&format) {
+            let known = format!("only {FORMAT} to {KEYED_FORMAT} are supported");
+            return Err(WireError::new(format!("a record of format {format}; {known}")));
         }
         let (life, number, at_ms) = (reader.word()?, reader.read()?, reader.read()?);
-        let command = reader.read()?;
+        let change = match format {
+            ACCESS_FORMAT => Change::Access(reader.read()?),
+            KEYED_FORMAT => Change::Keyed(reader.read()?, reader.read()?),
+            _ => Change::Chat(reader.read()?),
+        };
         reader.end()?;
-        Ok(Self { life, number, at_ms, command })
+        Ok(Self { life, number, at_ms, change })
     }
 }
 
@@ -234,6 +256,10 @@ impl Command {
 
 /// The format version of records, their first byte.
 const FORMAT: u8 = 2;
+/// The first byte of a record that holds an [`AccessCommand`](super::AccessCommand).
+const ACCESS_FORMAT: u8 = 3;
+/// The first byte of a record that holds a [`MessageKey`](super::MessageKey) and a [`Command`].
+const KEYED_FORMAT: u8 = 4;
 /// The approximate size of a record without names and payloads.
 const HEADER_BYTES_ESTIMATE: usize = 64;
 
@@ -326,7 +352,7 @@ mod tests {
     proptest! {
         #[test]
         fn records_round_trip(life: u64, number: u64, at_ms: u64, command in command()) {
-            let record = Record { life, number, at_ms, command };
+            let record = Record::new(life, number, at_ms, command);
             let bytes = record.encode();
             prop_assert_eq!(Record::decode(&bytes), Ok(record));
             prop_assert!(Record::decode(&bytes[..bytes.len() - 1]).is_err());
@@ -421,7 +447,7 @@ mod tests {
     fn the_bytes_of_records_stay_the_same() {
         let mut tags = SortedSet::new();
         for (hex, command) in commands_with_their_bytes() {
-            let record = Record { life: 0x0102, number: 3, at_ms: 300, command };
+            let record = Record::new(0x0102, 3, 300, command);
             let bytes = Bytes::from(record.encode());
             tags.insert(bytes[12]);
             assert_eq!(format!("{bytes:x}"), format!("02000000000000010203ac02{hex}"), "{record:?}");

@@ -284,7 +284,7 @@ mod tests {
         let from = Origin { tag: "c".repeat(64), identity: Some(ClusterIdentity([0; 16])) };
         let import = Command::Import { from, user: UserId(u64::MAX), messages: vec![imported] };
         for command in [post, import] {
-            let record = Record { life: u64::MAX, number: u64::MAX, at_ms: u64::MAX, command };
+            let record = Record::new(u64::MAX, u64::MAX, u64::MAX, command);
             assert!(record.encode().len() <= ovid_log::raft::RECORD_BYTES_MAX);
         }
     }

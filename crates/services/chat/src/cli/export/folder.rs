@@ -10,7 +10,7 @@ use ovid_agent::{Entry, Found, Index, Read, unknown_data};
 use ovid_log::raft::later_records;
 use ovid_store::{StoppedStore, StoreError};
 
-use crate::service::{LogRecord, Messages, ReadRequest, ReadResult, State, is_log_metadata};
+use crate::service::{Messages, ReadRequest, ReadResult, Record, State, is_log_metadata};
 
 /// The chat as a stopped server has stored it.
 pub(super) struct StoppedChat {
@@ -114,8 +114,8 @@ impl StoppedChat {
             later.committed
         };
         for record in records.iter().filter(|record| !is_log_metadata(record)) {
-            match LogRecord::decode(record) {
-                Ok(LogRecord { at_ms, change, .. }) => drop(self.state.apply_change(at_ms, change)),
+            match Record::decode(record) {
+                Ok(Record { at_ms, change, .. }) => drop(self.state.apply_change(at_ms, change)),
                 Err(error) => {
                     bail!(unknown_data::error(format_args!("a record in {} ({error})", log.display())))
                 }

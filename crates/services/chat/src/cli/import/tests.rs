@@ -58,15 +58,15 @@ fn all(text: &str) -> Vec<Part> {
 }
 
 fn record(part: &Part) -> Vec<u8> {
-    Record { life: 1, number: 1, at_ms: 1, command: Command::ImportPart { part: part.clone() } }.encode()
+    Record::new(1, 1, 1, Command::ImportPart { part: part.clone() }).encode()
 }
 
 /// Applies the parts, and checks that no message would be pushed to a member who may not see it.
 fn apply(state: &mut State, parts: &[Part]) -> Vec<Effect> {
     let mut all = Vec::new();
     for part in parts {
-        let command = Record::decode(&record(part)).expect("a record").command;
-        let Outcome::Done(effects) = state.apply(1, command) else { panic!("parts are not refused") };
+        let change = Record::decode(&record(part)).expect("a record").change;
+        let Outcome::Done(effects) = state.apply_change(1, change) else { panic!("parts are not refused") };
         for effect in &effects {
             if let Effect::Posted { conversation, message } = effect {
                 let found = state.conversation(*conversation).expect("it has a message");

@@ -8,7 +8,7 @@ use ovid_agent::Conn;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 
-use super::super::{Change, ConversationId, LogRecord, MessageKey, Place, UserId};
+use super::super::{Change, ConversationId, MessageKey, Place, Record, UserId};
 use crate::proto::message;
 
 /// This server's outstanding proposals, by number.
@@ -104,7 +104,7 @@ impl Proposals {
     pub(super) fn add(&mut self, now: Time, at_ms: u64, change: Change, waiter: Waiter) -> Vec<u8> {
         let number = self.first + self.waiting.len() as u64;
         self.waiting.push_back(Some(Waiting { since: now, waiter }));
-        LogRecord { life: self.life, number, at_ms, change }.encode()
+        Record { life: self.life, number, at_ms, change }.encode()
     }
 
     /// Removes and returns a record's waiter, if this server proposed the record.

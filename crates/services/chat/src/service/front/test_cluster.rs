@@ -23,7 +23,7 @@ use prost::Message as _;
 pub(super) use self::routes::*;
 use crate::proto::{ErrorCode, Login, Message, Position, Route, route};
 use crate::service::testing::Disk;
-use crate::service::{AccessCommand, Change, CodeHash, LogRecord, Messenger, MessengerMessage, UserId};
+use crate::service::{AccessCommand, Change, CodeHash, Messenger, MessengerMessage, Record, UserId};
 
 /// A few chat servers that share a log.
 pub(super) struct TestCluster {
@@ -186,7 +186,7 @@ impl TestCluster {
 
     /// Appends a record directly to the log, as if an earlier run or version of the server had proposed it.
     pub(super) fn record(&mut self, change: impl Into<Change>) {
-        self.log.push(LogRecord { life: 0, number: 0, at_ms: 0, change: change.into() }.encode());
+        self.log.push(Record { life: 0, number: 0, at_ms: 0, change: change.into() }.encode());
         self.settle();
     }
 
@@ -209,7 +209,7 @@ impl TestCluster {
     /// The feature level that a server needs in order to apply the log.
     pub(super) fn highest_feature_level(&self) -> u8 {
         let levels =
-            self.log.iter().map(|record| LogRecord::decode(record).expect("a record").change.feature_level());
+            self.log.iter().map(|record| Record::decode(record).expect("a record").change.feature_level());
         levels.max().unwrap_or_default()
     }
 

@@ -18,9 +18,7 @@ use ovid_agent::{Dest, Outbox, Peer, Port, WireError};
 use super::wire::{Request, ShardMessage};
 use crate::service::change::FEATURE_LEVEL;
 use crate::service::state::Receipt;
-use crate::service::{
-    Command, ConversationId, LogRecord, MessengerMessage, ReadRequest, ShardCommand, State,
-};
+use crate::service::{Command, ConversationId, MessengerMessage, ReadRequest, Record, ShardCommand, State};
 
 #[derive(Debug)]
 pub(super) struct Feed {
@@ -37,7 +35,7 @@ pub(super) struct Feed {
     attempt: u64,
     /// The position up to which the view has applied this shard's records. `inbox` holds the next records.
     pub(super) position: u64,
-    pub(super) inbox: VecDeque<(LogRecord, Receipt)>,
+    pub(super) inbox: VecDeque<(Record, Receipt)>,
     /// The last probe round that the view has caught up with. `rounds` holds the later rounds, each with the
     /// log position that the shard reported.
     round: u64,
@@ -232,19 +230,19 @@ impl Feed {
     pub(super) fn on_records(&mut self, after: u64, records: &[(Bytes, Receipt)]) -> Result<(), WireError> {
         if self.needs(after) {
             for (record, receipt) in records {
-                self.inbox.push_back((LogRecord::decode(record)?, *receipt));
+                self.inbox.push_back((Record::decode(record)?, *receipt));
             }
         }
         Ok(())
     }
 
-    pub(super) fn propose(&self, record: LogRecord, out: &mut Outbox<MessengerMessage>) {
+    pub(super) fn propose(&self, record: Record, out: &mut Outbox<MessengerMessage>) {
         self.send(Request::Propose { record: record.encode().into() }, out);
     }
 
     /// Proposes a command that no client is waiting for.
     pub(super) fn propose_own(&self, command: ShardCommand, out: &mut Outbox<MessengerMessage>) {
-        self.propose(LogRecord { life: 0, number: 0, at_ms: 0, change: Command::Shard(command).into() }, out);
+        self.propose(Record { life: 0, number: 0, at_ms: 0, change: Command::Shard(command).into() }, out);
     }
 
     /// Proposes updates for the first few copies that lag behind the directory.

@@ -27,7 +27,7 @@ use crate::service::archive::Archive;
 use crate::service::change::{ACCESS_LEVEL, FEATURE_LEVEL};
 use crate::service::front::{Front, TOO_FEW_SHARDS, Turn};
 use crate::service::operator::Operator;
-use crate::service::{Command, LogRecord, Messenger, MessengerMessage, ShardCommand, State};
+use crate::service::{Command, Messenger, MessengerMessage, Record, ShardCommand, State};
 
 /// The agent `messenger/front`.
 #[derive(Debug)]
@@ -392,7 +392,7 @@ impl ShardFront {
 
     fn apply_next(&mut self, now: Time, shard: usize, out: &mut Outbox<MessengerMessage>) {
         let (shards, feed) = (self.shards(), &mut self.feeds[shard]);
-        let Some((LogRecord { life, number, at_ms, change }, receipt)) = feed.inbox.pop_front() else {
+        let Some((Record { life, number, at_ms, change }, receipt)) = feed.inbox.pop_front() else {
             return;
         };
         feed.position += 1;
@@ -480,8 +480,7 @@ impl ShardFront {
         for output in self.outputs.drain() {
             match output {
                 Output::Propose { record: bytes } => {
-                    let record =
-                        LogRecord::decode(&bytes).expect("the chat server has just encoded the record");
+                    let record = Record::decode(&bytes).expect("the chat server has just encoded the record");
                     if record.life != self.life {
                         // The router need not track the `Operator`'s proposals, because its callers resend a
                         // command that gets no response.

@@ -21,8 +21,7 @@ use crate::service::full_disk::adds_data;
 use crate::service::settings::{self, need_rows};
 use crate::service::state::Receipt;
 use crate::service::{
-    ClusterKey, Command, Limits, LogRecord, MessengerMessage, ReadRequest, ReadResult, Record, State,
-    is_log_metadata,
+    ClusterKey, Command, Limits, MessengerMessage, ReadRequest, ReadResult, Record, State, is_log_metadata,
 };
 
 /// The agent `messenger/shard`.
@@ -169,7 +168,7 @@ impl Agent for Member {
                 }
             }
             Input::NotCommitted { record, why: Refusal::Busy } => {
-                if let Ok(LogRecord { life, number, .. }) = LogRecord::decode(record)
+                if let Ok(Record { life, number, .. }) = Record::decode(record)
                     && let Some((front, _)) = self.fronts.iter().find(|(_, front)| front.life == life)
                 {
                     reply(self.shard, (*front, life), Reply::Busy { number }, out);
@@ -246,7 +245,7 @@ impl Member {
     }
 
     fn apply(&mut self, now: Time, index: Index, record: &[u8]) {
-        let LogRecord { at_ms, change, .. } = match LogRecord::decode(record) {
+        let Record { at_ms, change, .. } = match Record::decode(record) {
             Ok(record) => record,
             Err(error) => {
                 self.halted = Some(unknown_data::error(format_args!("record {index} ({error})")));
@@ -277,7 +276,7 @@ impl Member {
         if !self.leads || self.failure.is_some() {
             return;
         }
-        let mut propose = |command| out.propose(Record { life: 0, number: 0, at_ms: 0, command }.encode());
+        let mut propose = |command| out.propose(Record::new(0, 0, 0, command).encode());
         if *self.state.limits() != self.limits {
             propose(Command::Limits { limits: self.limits });
         }
@@ -305,8 +304,8 @@ impl Member {
                 let level = self.fronts.values().map(|front| front.level).fold(self.level, u8::min);
                 reply(self.shard, from, Reply::Level { level }, out);
             }
-            Request::Propose { record } => match LogRecord::decode(&record) {
-                Ok(LogRecord { number, .. }) if self.is_disk_full && adds_data(&record).is_some() => {
+            Request::Propose { record } => match Record::decode(&record) {
+                Ok(Record { number, .. }) if self.is_disk_full && adds_data(&record).is_some() => {
                     reply(self.shard, (peer, life), Reply::Full { number }, out);
                     reply(self.shard, (peer, life), Reply::Busy { number }, out);
                 }

@@ -4,7 +4,7 @@ use std::any::Any;
 
 use ovid_agent::{RestoredShard, Row, WireError};
 
-use crate::service::{LogRecord, State, is_log_metadata};
+use crate::service::{Record, State, is_log_metadata};
 
 impl RestoredShard for State {
     fn add_rows(&mut self, rows: &[Row], is_first: bool, is_last: bool) -> Result<(), WireError> {
@@ -13,7 +13,7 @@ impl RestoredShard for State {
 
     fn add_record(&mut self, record: &[u8]) -> Result<(), WireError> {
         if !is_log_metadata(record) {
-            let LogRecord { at_ms, change, .. } = LogRecord::decode(record)?;
+            let Record { at_ms, change, .. } = Record::decode(record)?;
             self.apply_without_messages(at_ms, change);
         }
         Ok(())

@@ -15,7 +15,7 @@ use ovid_agent::{Conn, Outbox, Refusal};
 
 use super::feed::Feed;
 use crate::service::{
-    Change, ClientInstance, Command, ConversationId, LogRecord, MessageNumber, MessengerMessage, Outcome,
+    Change, ClientInstance, Command, ConversationId, MessageNumber, MessengerMessage, Outcome, Record,
     Refused, ShardCommand, ShardPost, State, Target, UserId,
 };
 
@@ -50,7 +50,7 @@ struct Lane {
 
 #[derive(Debug)]
 struct Proposal {
-    record: LogRecord,
+    record: Record,
     bytes: usize,
     until: Time,
     /// The directory's version and newest conversation at the time when the recipient's name was looked up.
@@ -91,7 +91,7 @@ enum Step {
 
 impl Router {
     /// Queues a client's proposal. `bytes` is its encoded size.
-    pub(super) fn add(&mut self, now: Time, view: &State, conn: Conn, record: LogRecord, bytes: usize) {
+    pub(super) fn add(&mut self, now: Time, view: &State, conn: Conn, record: Record, bytes: usize) {
         let lane = self.lanes.entry(conn).or_default();
         if let Some(Numbered(user, instance, 1)) = numbered(&record.change)
             && view.outcome_by_number(user, instance, 1).is_none()
@@ -223,7 +223,7 @@ impl Router {
                 lane.in_flight += 1;
                 lane.last = Some((track, numbered(&record.change)));
                 self.sent.insert(record.number, Sent { lane: Some(conn), shard, bytes, until, group });
-                feeds[shard].propose(LogRecord { change, ..record }, out);
+                feeds[shard].propose(Record { change, ..record }, out);
                 return true;
             }
             Step::Answer(outcome) if before.is_none() => {

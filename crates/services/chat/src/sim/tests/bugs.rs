@@ -8,7 +8,7 @@ use ovid_agent::{Agent, Conn, Index, Input, NetworkEvent, NetworkRequest, Openin
 use prost::Message as _;
 
 use crate::proto::{Message, MessagesResponse, Position, Route, route};
-use crate::service::{Command, Messenger, MessengerMessage, Record, UserId};
+use crate::service::{Change, Command, Messenger, MessengerMessage, Record, UserId};
 
 /// An injected bug. Each variant is named after what the server fails to do, and its comment describes the
 /// buggy behaviour.
@@ -123,11 +123,14 @@ impl Broken {
     }
 
     fn propose(&mut self, now: Time, record: Vec<u8>, out: &mut Outbox<MessengerMessage>) {
-        let command = Record::decode(&record).map(|record| record.command);
+        let command = match Record::decode(&record) {
+            Ok(Record { change: Change::Chat(command), .. }) => Some(command),
+            _ => None,
+        };
         match (self.fails, command) {
-            (FailsTo::StoreReadMarks, Ok(Command::Read { .. }))
-            | (FailsTo::Answer, Ok(Command::Post { client: Some((_, 4)), .. })) => {}
-            (FailsTo::WaitForCommit, Ok(Command::Post { .. })) => {
+            (FailsTo::StoreReadMarks, Some(Command::Read { .. }))
+            | (FailsTo::Answer, Some(Command::Post { client: Some((_, 4)), .. })) => {}
+            (FailsTo::WaitForCommit, Some(Command::Post { .. })) => {
                 self.early.insert(record.clone());
                 let mut outbox = Outbox::default();
                 let input = Input::Committed { index: Index(0), record: &record };
@@ -135,16 +138,16 @@ impl Broken {
                 out.propose(record);
                 self.pass_on(now, outbox, out);
             }
-            (FailsTo::RemoveMembers, Ok(Command::RemoveMember { .. }))
-            | (FailsTo::DeleteUsers, Ok(Command::Unregister { .. })) => {
+            (FailsTo::RemoveMembers, Some(Command::RemoveMember { .. }))
+            | (FailsTo::DeleteUsers, Some(Command::Unregister { .. })) => {
                 // Propose a no-op instead, so that the request is answered as if it had been carried out.
                 let record = Record::decode(&record).expect("the record was decoded above");
-                out.propose(Record { command: Command::Read { marks: Vec::new() }, ..record }.encode());
+                out.propose(Record { change: Command::Read { marks: Vec::new() }.into(), ..record }.encode());
             }
-            (FailsTo::FetchForTheRightUser, Ok(Command::Import { from, messages, .. })) => {
+            (FailsTo::FetchForTheRightUser, Some(Command::Import { from, messages, .. })) => {
                 let command = Command::Import { from, user: UserId(1), messages };
                 let record = Record::decode(&record).expect("the record was decoded above");
-                out.propose(Record { command, ..record }.encode());
+                out.propose(Record { change: command.into(), ..record }.encode());
             }
             _ => out.propose(record),
         }

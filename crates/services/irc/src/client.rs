@@ -10,7 +10,6 @@ use ovid_agent::wire::LineCutter;
 use ovid_agent::{Conn, Secret};
 
 use super::caps::{Cap, Caps};
-use super::extensions::Action;
 use super::page::Page;
 use super::service::{Event, Kind, Request, Rules, Said, Stamp};
 use super::websocket::WebSocket;
@@ -34,7 +33,6 @@ pub(super) struct Client {
     pub(super) lines_bytes: usize,
     /// The remaining requests of the current command.
     pub(super) requests: VecDeque<Request>,
-    pub(super) actions: VecDeque<Action>,
     /// The page of history that the current command asks for.
     pub(super) page: Option<Page>,
     /// Whether the chat service is still executing a request of this client.
@@ -112,7 +110,6 @@ impl Client {
             lines: VecDeque::new(),
             lines_bytes: 0,
             requests: VecDeque::new(),
-            actions: VecDeque::new(),
             page: None,
             waits: false,
             is_quiet: false,
@@ -322,6 +319,5 @@ impl Client {
         self.closing.get_or_insert_with(|| why.to_owned());
         self.lines.clear();
         self.requests.clear();
-        self.actions.clear();
     }
 }

@@ -5,7 +5,6 @@ use ovid_agent::Secret;
 
 use super::caps::Cap;
 use super::client::{Client, Stage};
-use super::extensions::Action;
 use super::limits::{CHANGES_MAX, REALNAME_BYTES_MAX, TARGETS_MAX, TEXT_BYTES_MAX};
 use super::service::{Kind, ModeChange, Moment, Request, Rules, Service, Tags};
 use crate::wire::{Line, Reply, beginning, unescaped};
@@ -213,7 +212,7 @@ impl Client {
         for mask in masks.split(',') {
             let nick = mask.strip_prefix(['+', '-']).unwrap_or(mask);
             let nick = nick.strip_suffix("!*@*").unwrap_or(nick).to_owned();
-            self.actions.push_back(Action::Block { nick, yes: !mask.starts_with('-') });
+            self.requests.push_back(Request::Block { nick, yes: !mask.starts_with('-') });
         }
     }
 
@@ -224,7 +223,7 @@ impl Client {
             return self.numeric(rules, 461, &["PASSWORD"], usage);
         };
         let [old, new] = [&*unescaped(old), new].map(|text| Secret(text.to_owned().into()));
-        self.actions.push_back(Action::ChangePassword { old, new });
+        self.requests.push_back(Request::ChangePassword { old, new });
     }
 
     fn mode(&mut self, line: &Line<'_>, service: &dyn Service) {

@@ -1,60 +1,11 @@
-//! The types of the optional [`Service`](crate::Service) methods for logins, invitations, blocking and
-//! delivery. They are separate from [`Request`](crate::Request) and [`Event`](crate::Event), because adding
-//! variants to those exhaustive enums would break the public API.
+//! The results of the optional [`Service`](crate::Service) methods for accounts, invitations, blocking and
+//! delivery.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ovid_agent::Secret;
 use serde::Serialize;
 use utoipa::ToSchema;
-
-/// An operation that only some services support.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum Action {
-    /// Logs a web client in with the [credential](crate::Service::credential) of an earlier login. The result
-    /// is `Event::Entered`, `Event::Rejected` if the credential is no longer valid, or `Event::Fail` if the
-    /// client should try again.
-    Resume {
-        credential: Secret,
-    },
-    /// Creates a private channel. The result is `Event::Joined`.
-    Found {
-        channel: String,
-    },
-    /// Creates an invitation for the user to share. The result is the numeric 341 (`RPL_INVITING`), with the
-    /// invitation in place of the nickname.
-    NewInvitation {
-        channel: String,
-    },
-    Block {
-        nick: String,
-        yes: bool,
-    },
-    /// Changes the password of the user's account. On success, a web client's session ends.
-    ChangePassword {
-        old: Secret,
-        new: Secret,
-    },
-    /// Revokes the credential of a web client's login, so that no copy of its cookie can resume the login.
-    LogOut {
-        credential: Secret,
-    },
-    /// Like `Request::Search`, but starts at the [cursor](crate::Service::search_cursor) of an earlier
-    /// search.
-    ContinueSearch {
-        words: String,
-        only: Option<String>,
-        limit: usize,
-        cursor: String,
-    },
-    /// Prepares the first or the next part of the user's data for
-    /// [`take_export`](crate::Service::take_export).
-    Export {
-        from_start: bool,
-    },
-}
 
 /// Some whole lines of a user's data, as JSON Lines.
 #[derive(Clone, Debug)]
@@ -109,14 +60,14 @@ pub struct Overview {
     pub guide: Vec<String>,
     /// The open invitations, each with its channel and the inviter's nickname.
     pub invitations: Vec<(Arc<str>, Arc<str>)>,
-    /// The blocked users, or `None` if the service does not support [`Action::Block`].
+    /// The blocked users, or `None` if the service does not support `Request::Block`.
     pub blocked: Option<Vec<Arc<str>>>,
-    /// Whether the service supports [`Action::Found`].
+    /// Whether the service supports `Request::Found`.
     pub founds: bool,
-    /// Whether the service supports [`Action::NewInvitation`].
+    /// Whether the service supports `Request::NewInvitation`.
     pub writes_invitations: bool,
-    /// Whether the service supports [`Action::ChangePassword`].
+    /// Whether the service supports `Request::ChangePassword`.
     pub changes_password: bool,
-    /// Whether the service supports [`Action::Export`].
+    /// Whether the service supports `Request::Export`.
     pub exports: bool,
 }

@@ -29,6 +29,7 @@ mod page;
 mod people;
 mod queries;
 mod registration;
+mod request;
 mod server;
 mod service;
 #[cfg(test)]
@@ -50,14 +51,15 @@ use ovid_agent::{Conn, DRAINED_BYTES};
 pub use self::caps::Cap;
 use self::client::Client;
 pub(crate) use self::commands::is_channel;
-pub use self::extensions::{Action, Delivery, ExportPart, Overview, POSTED_BEFORE, Registration};
+pub use self::extensions::{Delivery, ExportPart, Overview, POSTED_BEFORE, Registration};
 pub use self::page::PAGE_BYTES_MAX;
 use self::queries::Counts;
 pub use self::registration::is_nick;
+pub use self::request::Request;
 pub use self::server::IrcServer;
 pub use self::service::{
     Accounts, Admission, Channel, Entry, Event, Events, HistoryRequest, Kind, Member, ModeChange, Moment,
-    Part, Person, Place, Progress, Request, Rules, Said, Service, Stamp, Tags, Topic, WEB_CLIENTS_FROM,
+    Part, Person, Place, Progress, Rules, Said, Service, Stamp, Tags, Topic, WEB_CLIENTS_FROM,
 };
 pub(crate) use self::service::{Forwarded, Receivers};
 use self::websocket::{WebSocket, WebSocketEvent};
@@ -304,12 +306,6 @@ impl Irc {
             if let Some(request) = client.requests.pop_front() {
                 let mut events = Events::default();
                 client.waits = service.request(at, conn, request, &mut events) == Progress::Later;
-                self.show(at, Some(conn), events, service);
-                continue;
-            }
-            if let Some(action) = client.actions.pop_front() {
-                let mut events = Events::default();
-                client.waits = service.act(at, conn, action, &mut events) == Progress::Later;
                 self.show(at, Some(conn), events, service);
                 continue;
             }

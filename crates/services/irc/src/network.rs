@@ -356,6 +356,7 @@ impl Service for Network {
             Request::Read { target, upto_ms } => self.read(client, &target, upto_ms, events),
             Request::Redact { target, id, why } => self.remove_message(client, &target, id, why, events),
             Request::Arrived { .. } | Request::Search { .. } | Request::Channels { .. } => {}
+            _ => events.numeric(421, &["*"], "This server does not support that"),
         }
         Progress::Done
     }

@@ -8,7 +8,8 @@ use ovid_agent::time::Time;
 use ovid_agent::{Conn, Secret};
 
 use super::caps::Cap;
-use super::extensions::{Action, Delivery, ExportPart, Overview, Registration};
+use super::extensions::{Delivery, ExportPart, Overview, Registration};
+use super::request::Request;
 
 /// The time of an input, on the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +64,7 @@ pub trait Service {
         None
     }
 
-    /// Takes the part that [`Action::Export`] has prepared.
+    /// Takes the part that [`Request::Export`] has prepared.
     fn take_export(&mut self, _client: Conn) -> Option<ExportPart> {
         None
     }
@@ -103,7 +104,7 @@ pub trait Service {
     }
 
     /// Issues a secret to a web client that has just logged in. The client uses it to log in again after the
-    /// server restarts ([`Action::Resume`]).
+    /// server restarts ([`Request::Resume`]).
     fn credential(&self, _client: Conn) -> Option<Secret> {
         None
     }
@@ -143,12 +144,6 @@ pub trait Service {
     /// [`POSTED_BEFORE`](crate::POSTED_BEFORE) and the original message.
     fn post(&mut self, at: Moment, client: Conn, say: Request, _key: &str, events: &mut Events) -> Progress {
         self.request(at, client, say, events)
-    }
-
-    /// Executes an action in the same way as a [request](Self::request).
-    fn act(&mut self, _at: Moment, _client: Conn, _action: Action, events: &mut Events) -> Progress {
-        events.numeric(421, &["*"], "This server does not support that");
-        Progress::Done
     }
 
     /// Called when a client has quit or its connection has closed.
@@ -266,100 +261,6 @@ pub struct Member {
     pub person: Arc<Person>,
     /// The membership prefixes, highest first, such as `@+`.
     pub prefixes: String,
-}
-
-/// An operation that a client asks the service to perform.
-#[derive(Clone, Debug)]
-pub enum Request {
-    /// Checks a password. The result is [`Event::LoggedIn`] or [`Event::NotLoggedIn`].
-    LogIn {
-        account: String,
-        password: Secret,
-    },
-    /// Creates an account. The result is [`Event::Registered`] or [`Event::Fail`].
-    Register {
-        account: Option<String>,
-        nick: Option<String>,
-        email: Option<String>,
-        password: Secret,
-    },
-    /// Registers the connection. The result is [`Event::Entered`], [`Event::Rejected`], or a nickname error,
-    /// after which the client may try another nickname.
-    Enter(Box<Entry>),
-    Nick(String),
-    Join {
-        channel: String,
-        key: Option<String>,
-    },
-    Part {
-        channel: String,
-        why: Option<String>,
-    },
-    Say {
-        to: String,
-        kind: Kind,
-        text: String,
-        tags: Tags,
-    },
-    Topic {
-        channel: String,
-        text: String,
-    },
-    Modes {
-        channel: String,
-        changes: Vec<ModeChange>,
-    },
-    UserModes {
-        changes: Vec<ModeChange>,
-    },
-    Kick {
-        channel: String,
-        nick: String,
-        why: Option<String>,
-    },
-    Invite {
-        nick: String,
-        channel: String,
-    },
-    Away(Option<String>),
-    Realname(String),
-    /// Reads past messages. The result is [`Event::History`] or [`Event::Fail`]. It may have fewer messages
-    /// than the limit only if there are no more, or if it exceeds [`PAGE_BYTES_MAX`](crate::PAGE_BYTES_MAX).
-    History(HistoryRequest),
-    /// Finds the messages that contain all of `words`. `only` restricts the search to one conversation. The
-    /// result is [`Event::Found`] or [`Event::Fail`].
-    Search {
-        words: String,
-        only: Option<String>,
-        limit: usize,
-    },
-    /// Lists the conversations whose latest message lies between these times. The result is
-    /// [`Event::Targets`].
-    Targets {
-        after_ms: u64,
-        before_ms: u64,
-        limit: usize,
-    },
-    /// Sets the user's read marker.
-    Read {
-        target: String,
-        upto_ms: u64,
-    },
-    /// Deletes a message.
-    Redact {
-        target: String,
-        id: String,
-        why: Option<String>,
-    },
-    /// Discovers channels. Once [`Service::channels`] can list them, the service replies with
-    /// [`Event::Channels`] and passes `conditions` (the filters of `LIST`) back unchanged.
-    Channels {
-        conditions: Vec<String>,
-    },
-    /// Confirms that the client has received these messages, and all earlier ones in the same conversations.
-    Arrived {
-        ids: Vec<Arc<str>>,
-    },
 }
 
 /// The data with which a client registers.

@@ -283,7 +283,6 @@ impl WebFrontEnd {
             Plan::Do(requests, answer) => {
                 self.add(at, conn, Job::new(exchange, requests, answer), service)?;
             }
-            Plan::Act(action, answer) => self.add(at, conn, Job::of(exchange, [action], answer), service)?,
             Plan::Post(say, id) => {
                 self.add(at, conn, Job::new(exchange, [say], Answer::Posted(id)), service)?;
             }
@@ -363,7 +362,6 @@ impl WebFrontEnd {
                     Answer::Posted(Some(key)) => service.post(at, conn, request, key, &mut events),
                     _ => service.request(at, conn, request, &mut events),
                 },
-                Step::Act(action) => service.act(at, conn, action, &mut events),
                 Step::Respond(response) => {
                     self.answer(at, conn, job, response, service);
                     continue;

@@ -9,13 +9,13 @@ use ovid_agent::{Conn, Exchange, HttpResponse, NetworkRequest};
 
 use super::WebFrontEnd;
 use super::jobs::{Answer, Job};
-use crate::{Action, ExportPart, Moment, Service};
+use crate::{ExportPart, Moment, Request, Service};
 
 const BYTES_PER_MS: u64 = 1000;
 
 /// The job that prepares a part.
 pub(super) fn job(exchange: Exchange, from_start: bool) -> Job {
-    Job::of(exchange, [Action::Export { from_start }], Answer::Export)
+    Job::new(exchange, [Request::Export { from_start }], Answer::Export)
 }
 
 impl WebFrontEnd {

@@ -12,15 +12,13 @@ use super::session;
 use super::tokens::Cookie;
 use super::views::{ChannelView, ConversationView, MemberView, MessageView, PersonView};
 use crate::page::Page;
-use crate::{Action, Event, POSTED_BEFORE, Request, Service};
+use crate::{Event, POSTED_BEFORE, Request, Service};
 
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) exchange: Exchange,
     /// The requests that remain to be executed.
     pub(super) requests: VecDeque<Request>,
-    /// The actions that remain to be executed before the requests.
-    pub(super) actions: VecDeque<Action>,
     /// The service's replies so far.
     pub(super) replies: Vec<Event>,
     pub(super) answer: Answer,
@@ -68,17 +66,12 @@ pub(super) enum Answer {
 #[derive(Debug)]
 pub(super) enum Step {
     Request(Request),
-    Act(Action),
     Respond(HttpResponse),
 }
 
 impl Job {
     pub(super) fn new(exchange: Exchange, requests: impl Into<VecDeque<Request>>, answer: Answer) -> Self {
-        Self { exchange, requests: requests.into(), actions: VecDeque::new(), replies: Vec::new(), answer }
-    }
-
-    pub(super) fn of(exchange: Exchange, actions: impl Into<VecDeque<Action>>, answer: Answer) -> Self {
-        Self { actions: actions.into(), ..Self::new(exchange, [], answer) }
+        Self { exchange, requests: requests.into(), replies: Vec::new(), answer }
     }
 
     /// Advances the job after the replies to its most recent request have arrived. `nick` is the client's
@@ -107,9 +100,6 @@ impl Job {
                 return Step::Respond(cookie.delete(not_revoked(&error)));
             }
             (_, Some(error)) => return Step::Respond(error),
-        }
-        if let Some(action) = self.actions.pop_front() {
-            return Step::Act(action);
         }
         match self.requests.pop_front() {
             Some(request) => Step::Request(request),

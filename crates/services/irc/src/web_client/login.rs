@@ -9,7 +9,7 @@ use super::routes::{self, NewSession};
 use super::session::Session;
 use super::views::ServiceView;
 use super::{HEARTBEAT_INTERVAL, SESSIONS_MAX, WebFrontEnd, tokens};
-use crate::{Accounts, Action, Moment, Service};
+use crate::{Accounts, Moment, Request, Service};
 
 impl WebFrontEnd {
     /// The response to `GET /v1/service`, which a client needs before logging in.
@@ -59,20 +59,21 @@ impl WebFrontEnd {
         // All tabs of a browser resume at the same moment. They must share one session, so that logging out
         // in one tab ends it for all.
         let shared = resumed.as_ref().and_then(|credential| self.sessions_of(credential).next());
-        let (conn, requests, action) = if let Some(conn) = shared {
-            (conn, [].into(), None)
+        let (conn, requests) = if let Some(conn) = shared {
+            (conn, [].into())
         } else {
-            let requests =
-                if is_resumed { [].into() } else { form.requests(peer_of(request).ip(), service)? };
+            let requests = match &resumed {
+                Some(credential) => [Request::Resume { credential: credential.clone() }].into(),
+                None => form.requests(peer_of(request).ip(), service)?,
+            };
             if let Some(conn) = former {
                 self.end(at, conn, "Replaced by a new session", service);
             }
-            let conn = self.open_session(at, request, resumed.as_ref(), service)?;
-            (conn, requests, resumed.map(|credential| Action::Resume { credential }))
+            (self.open_session(at, request, resumed.as_ref(), service)?, requests)
         };
         let (token, cookie) = (self.tokens.token(conn).into(), self.tokens.cookie(request));
         let job = Job::new(exchange, requests, Answer::Session { token, cookie, is_resumed });
-        self.add(at, conn, Job { actions: action.into_iter().collect(), ..job }, service).map(|()| None)
+        self.add(at, conn, job, service).map(|()| None)
     }
 
     /// Revokes the client's login, ends its session and deletes its cookie. If the session is gone, the
@@ -86,19 +87,19 @@ impl WebFrontEnd {
         service: &mut dyn Service,
     ) -> Result<Option<HttpResponse>, HttpResponse> {
         let cookie = self.tokens.cookie(request);
-        let mut actions = Vec::new();
+        let mut requests = Vec::new();
         let conn = match (client, tokens::credential_of(request)) {
             (Some(conn), _) => conn,
             (None, Some(credential)) => {
                 let opened = self.open_session(at, request, Some(&credential), service);
-                actions.push(Action::Resume { credential });
+                requests.push(Request::Resume { credential });
                 opened.map_err(|error| cookie.delete(not_revoked(&error)))?
             }
             (None, None) => return Err(cookie.delete(no_session())),
         };
         let login = self.sessions.get(&conn).and_then(|session| session.login.clone());
-        actions.extend(login.map(|(credential, _)| Action::LogOut { credential }));
-        self.add(at, conn, Job::of(exchange, actions, Answer::LoggedOut(cookie)), service).map(|()| None)
+        requests.extend(login.map(|(credential, _)| Request::LogOut { credential }));
+        self.add(at, conn, Job::new(exchange, requests, Answer::LoggedOut(cookie)), service).map(|()| None)
     }
 
     /// Ends a session that has logged out, and the others that share its login.

@@ -13,8 +13,8 @@ use super::search::{Query, Search};
 use super::views::{OverviewView, PersonView};
 use crate::page::Page;
 use crate::{
-    Accounts, Action, Admission, Entry, HistoryRequest, Kind, Part, Place, Request, Service, Tags,
-    is_channel, is_nick,
+    Accounts, Admission, Entry, HistoryRequest, Kind, Part, Place, Request, Service, Tags, is_channel,
+    is_nick,
 };
 
 /// How to handle an HTTP request.
@@ -22,7 +22,6 @@ use crate::{
 pub(super) enum Plan {
     Now(HttpResponse),
     Do(VecDeque<Request>, Answer),
-    Act(Action, Answer),
     /// Posts a message, unless it was already posted with this idempotency key.
     Post(Request, Option<String>),
     Listen,
@@ -194,13 +193,13 @@ pub(super) fn plan(client: Conn, request: &HttpRequest, service: &dyn Service) -
         ("POST", ["channels"]) => {
             let NewChannel { name } = request.json()?;
             let channel = channel_name(&name, service)?;
-            Ok(Plan::Act(Action::Found { channel: channel.clone() }, Answer::Joined(channel)))
+            one(Request::Found { channel: channel.clone() }, Answer::Joined(channel))
         }
         ("POST", ["channels", name, "invitations"]) => {
-            Ok(Plan::Act(Action::NewInvitation { channel: channel_name(name, service)? }, Answer::Invitation))
+            one(Request::NewInvitation { channel: channel_name(name, service)? }, Answer::Invitation)
         }
         ("PUT" | "DELETE", ["people", name, "block"]) => {
-            Ok(Plan::Act(Action::Block { nick: person(name)?, yes: method == "PUT" }, Answer::Nothing))
+            one(Request::Block { nick: person(name)?, yes: method == "PUT" }, Answer::Nothing)
         }
         ("GET", ["people"]) => {
             let people = service.people(client);
@@ -365,11 +364,8 @@ fn search(request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResp
             .ok_or_else(|| HttpResponse::error(400, "the cursor is not one that a search has returned"))?;
         return Ok(Plan::Do(VecDeque::new(), Answer::Search(Box::new(search))));
     }
-    let words = words.join(" ");
-    Ok(match cursor {
-        Some(cursor) => Plan::Act(Action::ContinueSearch { words, only, limit, cursor }, Answer::Found),
-        None => Plan::Do([Request::Search { words, only, limit }].into(), Answer::Found),
-    })
+    let search = Request::Search { words: words.join(" "), only, limit, cursor };
+    Ok(Plan::Do([search].into(), Answer::Found))
 }
 
 fn change_own(request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
@@ -380,7 +376,7 @@ fn change_own(request: &HttpRequest, service: &dyn Service) -> Result<Plan, Http
             return Err(HttpResponse::error(400, why));
         };
         let (old, new) = (old.into(), new.into());
-        return Ok(Plan::Act(Action::ChangePassword { old, new }, Answer::PasswordChanged));
+        return Ok(Plan::Do([Request::ChangePassword { old, new }].into(), Answer::PasswordChanged));
     }
     let nick = nick.map(|nick| valid_nick(&nick, service).map(|()| Request::Nick(nick))).transpose()?;
     let away = away.map(|why| words(&why)).transpose()?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ovid_agent::Conn;
-use ovid_irc::{Action, Event, Events, Overview, Progress};
+use ovid_irc::{Event, Events, Overview, Progress, Request};
 
 use super::super::UserId;
 use super::Chat;
@@ -13,22 +13,20 @@ use super::session::Pending;
 use crate::proto::{BLOCKED, group};
 
 impl Chat<'_, '_> {
-    pub(super) fn perform(&mut self, client: Conn, action: Action, events: &mut Events) -> Progress {
-        match action {
-            Action::Resume { credential } => return self.resume(client, &credential, events),
-            Action::ChangePassword { old, new } => return self.change_password(client, &old, &new),
-            Action::LogOut { .. } => return self.log_out(client),
-            Action::ContinueSearch { words, only, limit, cursor } => {
-                return self.search(client, words, only.as_deref(), limit, Some(cursor));
-            }
-            Action::Export { from_start } => return self.export(client, from_start),
-            Action::Block { nick, yes } => return self.block(client, nick, yes),
-            Action::Found { channel }
+    /// Executes a request that concerns the user's account, or founds a group.
+    pub(super) fn perform(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
+        match request {
+            Request::Resume { credential } => return self.resume(client, &credential, events),
+            Request::ChangePassword { old, new } => return self.change_password(client, &old, &new),
+            Request::LogOut { .. } => return self.log_out(client),
+            Request::Export { from_start } => return self.export(client, from_start),
+            Request::Block { nick, yes } => return self.block(client, nick, yes),
+            Request::Found { channel }
                 if Names::of(client).find_group(self.turn.state, &channel).is_some() =>
             {
                 events.numeric(443, &[&channel], "A group of this name exists; choose another name");
             }
-            Action::Found { channel } => return self.join(client, channel, events),
+            Request::Found { channel } => return self.join(client, channel, events),
             _ => events.numeric(421, &["*"], "The chat does not support that"),
         }
         Progress::Done

@@ -72,8 +72,7 @@ impl Chat<'_, '_> {
                 );
             }
             Request::Kick { channel, nick, .. } => {
-                let answer = None;
-                return self.change(client, group::Action::Removeuser, &channel, &nick, answer, events);
+                return self.change(client, group::Action::Removeuser, &channel, &nick, None, events);
             }
             Request::Invite { nick, channel } => {
                 let about = vec![nick.clone(), channel.clone()];
@@ -85,8 +84,8 @@ impl Chat<'_, '_> {
                 events.numeric(if why.is_some() { 306 } else { 305 }, &[], text);
             }
             Request::History(wanted) => return self.history(client, wanted, events),
-            Request::Search { words, only, limit } => {
-                return self.search(client, words, only.as_deref(), limit, None);
+            Request::Search { words, only, limit, cursor } => {
+                return self.search(client, words, only.as_deref(), limit, cursor);
             }
             Request::Targets { after_ms, before_ms, limit } => {
                 events.reply(Event::Targets(self.targets(client, (after_ms, before_ms), limit)));
@@ -97,6 +96,7 @@ impl Chat<'_, '_> {
             | Request::Realname(_)
             | Request::Read { .. }
             | Request::Redact { .. } => {}
+            request => return self.perform(client, request, events),
         }
         Progress::Done
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ovid_agent::{Conn, Secret};
 use ovid_irc::{
-    Accounts, Action, Admission, Channel, Events, ExportPart, Member, Moment, Overview, Person, Progress,
+    Accounts, Admission, Channel, Events, ExportPart, Member, Moment, Overview, Person, Progress,
     Registration, Request, Rules, Service,
 };
 
@@ -252,10 +252,6 @@ impl Service for Chat<'_, '_> {
 
     fn post(&mut self, _: Moment, client: Conn, say: Request, key: &str, events: &mut Events) -> Progress {
         self.carry_out(client, say, Some(key), events)
-    }
-
-    fn act(&mut self, _: Moment, client: Conn, action: Action, events: &mut Events) -> Progress {
-        self.perform(client, action, events)
     }
 
     fn left(&mut self, _: Moment, client: Conn, _: &str, _: &mut Events) {

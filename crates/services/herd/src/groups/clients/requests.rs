@@ -3,7 +3,7 @@
 use ovid_agent::Conn;
 use ovid_irc::web_client::EVENTS_MAX;
 use ovid_irc::wire::{beginning, matches_mask};
-use ovid_irc::{Action, Entry, Event, Events, Kind, ModeChange, Progress, Request, WEB_CLIENTS_FROM};
+use ovid_irc::{Entry, Event, Events, Kind, ModeChange, Progress, Request, WEB_CLIENTS_FROM};
 
 use super::people::{SERVICE, mask_of};
 use super::replies::refuse;
@@ -51,37 +51,31 @@ impl Chat<'_> {
                 Some(person) => self.moderate(&channel, PolicyChange::Removed { person, yes: true }, events),
                 None => Err((nick, CommandError::NobodyKnown)),
             },
-            request => {
-                self.settle(client, request, events);
-                return Progress::Done;
-            }
-        };
-        self.conclude(client, result, events)
-    }
-
-    pub(super) fn perform(&mut self, client: Conn, action: Action, events: &mut Events) -> Progress {
-        let result = match action {
-            Action::Resume { credential } => {
+            Request::Resume { credential } => {
                 self.resume(client, &credential, events);
                 Ok(())
             }
-            Action::LogOut { credential } => {
+            Request::LogOut { credential } => {
                 self.log_out(&credential);
                 Ok(())
             }
-            Action::Found { channel } => {
+            Request::Found { channel } => {
                 let founded = self.node.found(self.now, channel.trim_start_matches('#'), true);
                 founded.map(drop).map_err(|error| (channel, error))
             }
-            Action::NewInvitation { channel } => {
+            Request::NewInvitation { channel } => {
                 let id = self.find_channel(&channel).ok_or(CommandError::NotFollowed);
                 let invitation = id.and_then(|id| self.node.invite(self.now, id));
                 let reply = invitation.map(|it| events.numeric(341, &[&it.to_string(), &channel], ""));
                 reply.map_err(|error| (channel, error))
             }
-            _ => {
+            Request::Block { .. } | Request::ChangePassword { .. } | Request::Export { .. } => {
                 events.numeric(421, &["*"], "Herd does not support that; see /msg herd help");
                 Ok(())
+            }
+            request => {
+                self.settle(client, request, events);
+                return Progress::Done;
             }
         };
         self.conclude(client, result, events)

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::{Conn, Secret};
 use ovid_irc::{
-    Action, Admission, Channel, Delivery, Events, Member, Moment, Overview, Person, Progress, Request, Rules,
-    Said, Service, Topic, WEB_CLIENTS_FROM,
+    Admission, Channel, Delivery, Events, Member, Moment, Overview, Person, Progress, Request, Rules, Said,
+    Service, Topic, WEB_CLIENTS_FROM,
 };
 
 use super::Chat;
@@ -168,10 +168,6 @@ impl Service for Chat<'_> {
 
     fn request(&mut self, _: Moment, client: Conn, request: Request, events: &mut Events) -> Progress {
         self.execute(client, request, events)
-    }
-
-    fn act(&mut self, _: Moment, client: Conn, action: Action, events: &mut Events) -> Progress {
-        self.perform(client, action, events)
     }
 
     fn left(&mut self, _: Moment, client: Conn, _: &str, _: &mut Events) {

@@ -45,7 +45,6 @@ mod registrations;
 pub(crate) mod reload;
 mod requests;
 mod settings;
-pub(crate) mod spec;
 mod storage;
 mod streams;
 mod tags;
@@ -84,7 +83,6 @@ use self::registrations::Registered;
 use self::reload::Reloads;
 use self::settings::Settings;
 pub(crate) use self::settings::check_overlay_name;
-use self::spec::Operation;
 use self::storage::Storage;
 
 /// The gossip daemon as an agent. Its type in configuration files is `gossip`.
@@ -117,12 +115,12 @@ pub struct Gossip {
     persist_members_at: Time,
 }
 
-/// An operation to execute, and the response to send, once the change is persisted. A TTL report is the
+/// A command to execute, and the response to send, once the change is persisted. A TTL report is the
 /// exception: it has already been executed, so that a slow or full disk cannot make a healthy service expire.
 struct Pending {
     exchange: Exchange,
     overlay: usize,
-    operation: Operation,
+    command: Command,
     response: HttpResponse,
 }
 
@@ -386,7 +384,7 @@ impl Gossip {
             values.append(&mut overlay.to_persist);
             values.extend(overlay.take_reports(now));
             for command in std::mem::take(&mut overlay.executed) {
-                values.extend(registrations::changes(&self.storage, overlay.name(), host, &command.into()));
+                values.extend(registrations::changes(&self.storage, overlay.name(), host, &command));
             }
         }
         self.propose(0, values, out);
@@ -411,9 +409,7 @@ impl Gossip {
         let Some(change) = self.storage.apply(record) else { return };
         self.changes_in_flight = self.changes_in_flight.saturating_sub(1);
         match self.waiting.remove(&change.token) {
-            Some(Pending {
-                operation: Operation::Other(Command::Report { .. }), exchange, response, ..
-            }) => {
+            Some(Pending { command: Command::Report { .. }, exchange, response, .. }) => {
                 out.respond(exchange, response);
             }
             Some(pending) => self.execute(now, pending, out),
@@ -425,7 +421,7 @@ impl Gossip {
         let token = Change::token_of(record);
         self.changes_in_flight = self.changes_in_flight.saturating_sub(1);
         match token.and_then(|token| self.waiting.remove(&token)) {
-            Some(Pending { operation: Operation::Other(Command::Report { .. }), exchange, .. }) => {
+            Some(Pending { command: Command::Report { .. }, exchange, .. }) => {
                 let why =
                     format!("the status is set, but a restart may lose it, because it was not stored: {why}");
                 out.respond(exchange, refused(500, why));
@@ -436,10 +432,10 @@ impl Gossip {
     }
 
     fn execute(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
-        let Pending { exchange, overlay, operation, response } = pending;
-        let leaves = operation == Operation::Other(Command::Leave);
+        let Pending { exchange, overlay, command, response } = pending;
+        let leaves = command == Command::Leave;
         let overlay = &mut self.overlays[overlay];
-        let result = overlay.execute(now, operation);
+        let result = overlay.execute(now, command);
         out.respond(exchange, result.map(|()| response).map_err(|why| consul::refusal(&why)));
         overlay.flush(now, out);
         if leaves {
@@ -448,25 +444,23 @@ impl Gossip {
         }
     }
 
-    /// Executes an operation. An operation whose effect must survive a restart is persisted first.
+    /// Executes a command. A command whose effect must survive a restart is persisted first.
     fn command(&mut self, now: Time, pending: Pending, rights: &Rights, out: &mut Outbox<NoMessage>) {
         let overlay = &mut self.overlays[pending.overlay];
-        if let Err(response) = access::authorize_registration(rights, &overlay.directory, &pending.operation)
-        {
+        if let Err(response) = access::authorize_registration(rights, &overlay.directory, &pending.command) {
             return out.respond(pending.exchange, response);
         }
-        if let Err(why) = overlay.validate(&pending.operation) {
+        if let Err(why) = overlay.validate(&pending.command) {
             return out.respond(pending.exchange, consul::refusal(&why));
         }
-        let values = if self.has_log && matches!(pending.operation, Operation::Other(Command::Report { .. }))
-        {
-            if let Err(why) = overlay.execute(now, pending.operation.clone()) {
+        let values = if self.has_log && matches!(pending.command, Command::Report { .. }) {
+            if let Err(why) = overlay.execute(now, pending.command.clone()) {
                 return out.respond(pending.exchange, consul::refusal(&why));
             }
             overlay.flush(now, out);
             overlay.take_reports(now)
         } else {
-            registrations::changes(&self.storage, overlay.name(), &self.settings.host, &pending.operation)
+            registrations::changes(&self.storage, overlay.name(), &self.settings.host, &pending.command)
         };
         if values.is_empty() || !self.has_log {
             return self.execute(now, pending, out);

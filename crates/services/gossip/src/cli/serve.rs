@@ -28,9 +28,9 @@ use super::tags::tag;
 use crate::daemon::check_overlay_name;
 use crate::daemon::files::Configured;
 use crate::daemon::files::agent::VOTERS_MAX;
+use crate::daemon::model::HostSpec;
 use crate::daemon::quorum::host::{VOTER, VotingDaemon};
 use crate::daemon::quorum::voter::{DAEMON, Voter};
-use crate::daemon::spec::HostSpec;
 
 #[derive(Clone, Debug, Default, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command")]

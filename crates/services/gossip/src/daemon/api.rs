@@ -11,9 +11,8 @@ use serde_json::json;
 use super::acl::Rights;
 use super::consul::path_end;
 use super::events::Scope;
-use super::model::{Command, Event, Probe};
+use super::model::{CheckDefinition, Command, Event, Probe, Service};
 use super::overlay::key_of;
-use super::spec::{CheckSpec, Operation, ServiceSpec};
 use super::{Gossip, Pending, refused};
 
 impl Gossip {
@@ -26,18 +25,18 @@ impl Gossip {
         (path, request, rights): (&[&str], &HttpRequest, &Rights),
         out: &mut Outbox<NoMessage>,
     ) {
-        let operation = match (&*request.method, path) {
+        let command = match (&*request.method, path) {
             ("POST", ["register"]) => Some(self.registration_of(request)),
             ("POST", ["deregister"]) => Some(self.deregistration_of(index, request)),
-            ("POST", ["tags"]) => Some(request.json().map(|changes| done(Operation::ChangeTags(changes)))),
-            ("POST", path) => command_of(path, request).map(|command| Ok(done(command.into()))),
+            ("POST", ["tags"]) => Some(request.json().map(|changes| done(Command::ChangeTags { changes }))),
+            ("POST", path) => command_of(path, request).map(|command| Ok(done(command))),
             _ => None,
         };
-        match operation {
-            Some(Ok((operation, response))) => {
+        match command {
+            Some(Ok((command, response))) => {
                 return self.command(
                     now,
-                    Pending { exchange, overlay: index, operation, response },
+                    Pending { exchange, overlay: index, command, response },
                     rights,
                     out,
                 );
@@ -80,15 +79,15 @@ impl Gossip {
 
 impl Gossip {
     /// Parses a request from `ovid gossip register`, which contains a service and its health checks.
-    fn registration_of(&self, request: &HttpRequest) -> Result<(Operation, HttpResponse), HttpResponse> {
-        let (service, checks): (ServiceSpec, Vec<CheckSpec>) = request.json()?;
+    fn registration_of(&self, request: &HttpRequest) -> Result<(Command, HttpResponse), HttpResponse> {
+        let (service, checks): (Service, Vec<CheckDefinition>) = request.json()?;
         let runs_scripts = checks.iter().any(|check| matches!(check.probe, Probe::Script { .. }));
         if runs_scripts && !self.settings.remote_scripts {
             let why = "script checks are disabled for clients: use `ovid gossip serve --services` or \
                 --remote-scripts";
             return Err(refused(403, why));
         }
-        Ok(done(Operation::Register { service, checks, replaces_checks: true }))
+        Ok(done(Command::Register { service, checks, replaces_checks: true }))
     }
 
     /// Parses a deregistration. Unlike Consul's endpoint, it fails for an unknown service. The response
@@ -97,7 +96,7 @@ impl Gossip {
         &self,
         index: usize,
         request: &HttpRequest,
-    ) -> Result<(Operation, HttpResponse), HttpResponse> {
+    ) -> Result<(Command, HttpResponse), HttpResponse> {
         let (directory, id) = (&self.overlays[index].directory, request.param("id").unwrap_or_default());
         if directory.service(directory.own(), &id).is_none() {
             let why = format!(
@@ -111,12 +110,12 @@ impl Gossip {
             "a configuration file defines {id:?}, so the next reload or restart will register it again"
         );
         let response = HttpResponse::text(if is_configured { warning } else { String::new() });
-        Ok((Command::Deregister { service: id }.into(), response))
+        Ok((Command::Deregister { service: id }, response))
     }
 }
 
-fn done(operation: Operation) -> (Operation, HttpResponse) {
-    (operation, HttpResponse::empty(204))
+fn done(command: Command) -> (Command, HttpResponse) {
+    (command, HttpResponse::empty(204))
 }
 
 pub(super) fn command_of(path: &[&str], request: &HttpRequest) -> Option<Command> {

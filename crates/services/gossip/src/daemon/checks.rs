@@ -31,7 +31,6 @@ use self::plan::Plan;
 use self::run::Run;
 use self::thresholds::Streak;
 use super::model::{Check, CheckDefinition, Command, Status};
-use super::spec::CheckSpec;
 
 /// All health checks of this host.
 ///
@@ -93,7 +92,7 @@ pub(super) struct LastReport {
 
 #[derive(Debug)]
 struct Entry {
-    definition: CheckSpec,
+    definition: CheckDefinition,
     plan: Plan,
     streak: Streak,
     check: Check,
@@ -140,11 +139,7 @@ impl Checks {
 
     /// Adds a check, or replaces the check with the same id. A replacement keeps the previous status until
     /// its first result, so a healthy service stays healthy when it re-registers.
-    pub fn register(&mut self, now: Time, definition: CheckDefinition) -> Result<(), CheckError> {
-        self.register_spec(now, definition.into())
-    }
-
-    pub(super) fn register_spec(&mut self, now: Time, definition: CheckSpec) -> Result<(), CheckError> {
+    pub(super) fn register(&mut self, now: Time, definition: CheckDefinition) -> Result<(), CheckError> {
         if definition.id.is_empty() {
             return Err(CheckError::NoId);
         }
@@ -229,7 +224,7 @@ impl Checks {
         self.set_result(now, id, status, output::truncated(output));
     }
 
-    pub(super) fn spec(&self, id: &str) -> Option<&CheckSpec> {
+    pub(super) fn definition(&self, id: &str) -> Option<&CheckDefinition> {
         self.checks.get(id).map(|entry| &entry.definition)
     }
 
@@ -238,7 +233,7 @@ impl Checks {
         self.checks.get(id).map(|entry| &entry.check)
     }
 
-    pub(super) fn specs(&self) -> impl Iterator<Item = &CheckSpec> {
+    pub(super) fn definitions(&self) -> impl Iterator<Item = &CheckDefinition> {
         self.checks.values().map(|entry| &entry.definition)
     }
 

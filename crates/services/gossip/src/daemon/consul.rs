@@ -59,7 +59,6 @@ use super::cluster::Cluster;
 use super::directory::{Directory, Topic};
 use super::model::Command;
 use super::reads::Reads;
-use super::spec::Operation;
 
 /// The API of one cluster, which clients see as a datacenter. The daemon routes requests by their `dc`
 /// parameter.
@@ -158,12 +157,12 @@ impl Consul {
         self.waiting.forget(exchange);
     }
 
-    /// Handles any request other than `GET`. The response is to be sent once the operation has succeeded.
+    /// Handles any request other than `GET`. The response is to be sent once the command has succeeded.
     pub(super) fn write(
         &mut self,
         directory: &Directory,
         request: &HttpRequest,
-    ) -> Result<(Option<Operation>, HttpResponse), HttpResponse> {
+    ) -> Result<(Option<Command>, HttpResponse), HttpResponse> {
         let segments = request.segments();
         let path = segments.strip_prefix(&["v1"]).unwrap_or_default();
         if let Some(why) = unsupported(path) {
@@ -174,12 +173,12 @@ impl Consul {
         }
         match path {
             ["agent", path @ ..] => {
-                let operation = agent::change(&self.settings, directory, request, path);
-                Ok((operation.unwrap_or_else(|| Err(unknown(request)))?, HttpResponse::empty(200)))
+                let command = agent::change(&self.settings, directory, request, path);
+                Ok((command.unwrap_or_else(|| Err(unknown(request)))?, HttpResponse::empty(200)))
             }
             ["event", "fire", name @ ..] => {
                 let (command, response) = events::fire(&mut self.rng, request, path_end(name))?;
-                Ok((Some(command.into()), response))
+                Ok((Some(command), response))
             }
             ["coordinate", "update"] => Err(refused(501, "each member measures its own coordinate")),
             _ => Err(unknown(request)),
@@ -197,9 +196,8 @@ impl Consul {
             let is_held = self.hold(now, directory, exchange, request)?;
             return if is_held { Ok(Outcome::Wait) } else { Err(read(directory, Local::default(), request)) };
         }
-        let (operation, response) = self.write(directory, request)?;
-        let Some(operation) = operation else { return Ok(Outcome::Respond(response)) };
-        let command = operation.into_released().ok_or_else(|| refused(400, definition::NOT_RELEASED))?;
+        let (command, response) = self.write(directory, request)?;
+        let Some(command) = command else { return Ok(Outcome::Respond(response)) };
         Ok(Outcome::Carry { command: Box::new(command), response })
     }
 }

@@ -40,7 +40,6 @@ use self::names::Names;
 pub(crate) use self::views::{Host, Instance, Name, ip, liveness, metadata};
 use super::acl::Rights;
 use super::model::{Check, Event, Member, MemberState, Problem, Service};
-use super::spec::ServiceSpec;
 
 /// This member's view of one cluster's members, services, checks and events.
 #[derive(Clone, Debug)]
@@ -96,7 +95,7 @@ struct Entry {
     external: Option<String>,
     node_indexes: Indexes,
     liveness_indexes: Indexes,
-    services: SortedMap<String, Indexed<ServiceSpec>>,
+    services: SortedMap<String, Indexed<Service>>,
     checks: SortedMap<String, Indexed<Check>>,
     /// How often each check has been announced as critical, if it has been.
     failures: SortedMap<String, u64>,
@@ -230,16 +229,12 @@ impl Directory {
     }
 
     /// Adds, replaces or removes a service of a member.
-    pub(crate) fn set_service(&mut self, member: &str, id: &str, service: Option<Service>) {
-        self.set_service_spec(member, id, service.map(ServiceSpec::from));
-    }
-
-    pub(super) fn set_service_spec(&mut self, member: &str, id: &str, mut service: Option<ServiceSpec>) {
+    pub(super) fn set_service(&mut self, member: &str, id: &str, mut service: Option<Service>) {
         let Some(entry) = entry_for(&mut self.entries, member, service.is_some()) else {
             return;
         };
-        if let Some(spec) = &mut service {
-            id.clone_into(&mut spec.service.id);
+        if let Some(service) = &mut service {
+            id.clone_into(&mut service.id);
         }
         if entry.services.get(id).map(Deref::deref) == service.as_ref() {
             return;
@@ -257,7 +252,7 @@ impl Directory {
             Arc::make_mut(&mut self.names).add(member, service, self.index);
         }
         if let Some(former) = former {
-            Arc::make_mut(&mut self.names).replace(member, &former, service.as_deref(), self.index);
+            Arc::make_mut(&mut self.names).replace(member, &former, service.as_ref(), self.index);
         }
     }
 

@@ -21,16 +21,15 @@ use self::agent::{AgentSettings, NotApplied};
 use self::restrictions::RestrictionFiles;
 use super::consul::definition::{self, each};
 use super::consul::fields::{FieldError, blocks, normalise};
-use super::model::{Command, Probe};
-use super::spec::{CheckSpec, HostSpec, Operation, ServiceSpec};
+use super::model::{CheckDefinition, HostSpec, Probe, Service};
 use super::{Restrictions, checks};
 
 /// The definitions collected from all service files.
 #[derive(Debug, Default)]
 pub struct ServiceFiles {
     /// Services by id, each with the name of the file that defines it.
-    services: SortedMap<String, (String, (ServiceSpec, Vec<CheckSpec>))>,
-    checks: SortedMap<String, (String, CheckSpec)>,
+    services: SortedMap<String, (String, (Service, Vec<CheckDefinition>))>,
+    checks: SortedMap<String, (String, CheckDefinition)>,
     settings: AgentSettings,
     restrictions: RestrictionFiles,
     warnings: Vec<String>,
@@ -53,32 +52,10 @@ struct Reader<'r> {
     name: &'r str,
     /// Creates a diagnostic that points to a field's position in the file.
     locate: &'r dyn Fn(&str, String) -> Finding,
-    /// Whether anything that would be ignored is an error. Set for callers that cannot receive warnings or
-    /// agent settings.
-    is_strict: bool,
     errors: Vec<Finding>,
 }
 
 impl ServiceFiles {
-    /// Adds the definitions in the file `name`. On failure, returns every error in the file. Agent settings
-    /// are errors.
-    pub fn add(&mut self, name: &str, text: &str, format: Format) -> Result<(), Vec<Finding>> {
-        let document = Document::parse(text, format)?;
-        Reader::new(self, name, &|field, what| document.finding(field, what), true).read(document.value())
-    }
-
-    /// The commands that register all definitions. Fails if a check refers to a service that no file defines,
-    /// is an alias, or has thresholds.
-    pub(crate) fn into_commands(self) -> Result<Vec<Command>, String> {
-        let HostSpec { services, checks, .. } = self.finish()?.host;
-        let register = |(service, checks)| Operation::Register { service, checks, replaces_checks: true };
-        // Register standalone checks last, because they may refer to the services.
-        let all = services.into_iter().map(register).chain(checks.into_iter().map(Operation::RegisterCheck));
-        all.map(Operation::into_released)
-            .collect::<Option<_>>()
-            .ok_or_else(|| definition::NOT_RELEASED.into())
-    }
-
     pub(crate) fn new(numbers_as_consul: bool) -> Self {
         Self { numbers_as_consul, ..Self::default() }
     }
@@ -91,7 +68,7 @@ impl ServiceFiles {
         format: Format,
     ) -> Result<(), Vec<Finding>> {
         let document = Document::parse(text, format)?;
-        Reader::new(self, name, &|field, what| document.finding(field, what), false).read(document.value())
+        Reader::new(self, name, &|field, what| document.finding(field, what)).read(document.value())
     }
 
     /// Adds a file in HCL, of which JSON is a subset.
@@ -101,7 +78,7 @@ impl ServiceFiles {
         }
         let document = hcl::Document::parse(text).map_err(|finding| vec![finding])?;
         let locate = |field: &str, what| document.finding(field, what);
-        let mut reader = Reader::new(self, name, &locate, false);
+        let mut reader = Reader::new(self, name, &locate);
         for field in &document.replaced {
             reader.warn(field, "ignored, because it is set again later");
         }
@@ -127,7 +104,7 @@ impl ServiceFiles {
         let Self { services, checks, settings, restrictions, mut warnings, .. } = self;
         let restrictions = restrictions.finish(&mut warnings)?;
         let is_orphan =
-            |check: &CheckSpec| !check.service.is_empty() && !services.contains_key(&check.service);
+            |check: &CheckDefinition| !check.service.is_empty() && !services.contains_key(&check.service);
         if let Some((file, check)) = checks.values().find(|(_, check)| is_orphan(check)) {
             let (id, service) = (&check.id, &check.service);
             return Err(format!("{file}: the check {id:?} is for {service:?}, which no file defines"));
@@ -138,14 +115,14 @@ impl ServiceFiles {
             tags: settings.node_meta.clone(),
         };
         let mut ids = SortedSet::new();
-        for check in host.all_checks().filter(|check| !ids.insert(&check.definition.id)) {
+        for check in host.all_checks().filter(|check| !ids.insert(&check.id)) {
             warnings.push(format!("two checks have the id {:?}, so only one of them runs", check.id));
         }
         let script = host.all_checks().find(|check| matches!(check.probe, Probe::Script { .. }));
-        if let Some(CheckSpec { definition, .. }) = script.filter(|_| settings.forbids_local_scripts()) {
+        if let Some(check) = script.filter(|_| settings.forbids_local_scripts()) {
             return Err(format!(
                 "the check {:?} runs a command, which the settings forbid: set enable_local_script_checks",
-                definition.id
+                check.id
             ));
         }
         Ok(Configured { host, settings, restrictions, warnings })
@@ -153,13 +130,8 @@ impl ServiceFiles {
 }
 
 impl<'r> Reader<'r> {
-    fn new(
-        files: &'r mut ServiceFiles,
-        name: &'r str,
-        locate: &'r dyn Fn(&str, String) -> Finding,
-        is_strict: bool,
-    ) -> Self {
-        Self { files, name, locate, is_strict, errors: Vec::new() }
+    fn new(files: &'r mut ServiceFiles, name: &'r str, locate: &'r dyn Fn(&str, String) -> Finding) -> Self {
+        Self { files, name, locate, errors: Vec::new() }
     }
 
     fn read(mut self, root: &Value) -> Result<(), Vec<Finding>> {
@@ -179,12 +151,6 @@ impl<'r> Reader<'r> {
                             self.error(&field, why);
                         }
                     }
-                }
-                _ if self.is_strict => {
-                    self.error(
-                        name,
-                        "a service file may contain only `service`, `services`, `check` and `checks`",
-                    );
                 }
                 // Merging the blocks of a group would drop all but the last of its inner blocks.
                 _ if agent::GROUPS.contains(&&*name.to_ascii_lowercase()) => {
@@ -229,7 +195,7 @@ impl<'r> Reader<'r> {
         if self.files.numbers_as_consul {
             move_check_behind_checks(&mut value);
         }
-        let (service, checks) = definition::service_spec(path, &value)?;
+        let (service, checks) = definition::service(path, &value)?;
         checks.iter().try_for_each(|check| valid(path, check))?;
         let id = service.id.clone();
         let former = self.files.services.insert(id.clone(), (self.name.to_owned(), (service, checks)));
@@ -239,7 +205,7 @@ impl<'r> Reader<'r> {
 
     fn add_check(&mut self, path: &str, mut value: Value) -> Result<(), FieldError> {
         self.review_fields(path, &mut value, CHECK_FIELDS);
-        let check = definition::check_spec(path, &value)?;
+        let check = definition::check(path, &value)?;
         valid(path, &check)?;
         let id = check.id.clone();
         let former = self.files.checks.insert(id.clone(), (self.name.to_owned(), check));
@@ -250,13 +216,8 @@ impl<'r> Reader<'r> {
     /// As in Consul, if two definitions have the same id, the later one wins.
     fn note_duplicate(&mut self, path: &str, kind: &str, id: &str, other_file: Option<String>) {
         let Some(other) = other_file else { return };
-        let (field, what) =
-            (format!("{path}.ID"), format!("{other} already defines a {kind} with the id {id:?}"));
-        if self.is_strict {
-            self.error(&field, what);
-        } else {
-            self.warn(&field, what + "; this one replaces it");
-        }
+        let what = format!("{other} already defines a {kind} with the id {id:?}; this one replaces it");
+        self.warn(&format!("{path}.ID"), what);
     }
 
     /// Reports a definition's unknown fields, and removes the known fields that have no effect here.
@@ -268,7 +229,7 @@ impl<'r> Reader<'r> {
                 if !value.is_null() && *value != "" {
                     self.warn(&field, format!("ignored, because {why}"));
                 }
-                return self.is_strict;
+                return false;
             }
             let known = known.into_iter().flatten();
             match known.map(|known| (strsim::damerau_levenshtein(&normalise(known), &written), known)).min() {
@@ -283,10 +244,10 @@ impl<'r> Reader<'r> {
                     }
                 }
                 ("check" | "checks", check) => self.review_fields(&field, check, CHECK_FIELDS),
-                ("weights", weights) if !self.is_strict => {
+                ("weights", weights) => {
                     self.review_fields(&field, weights, [&["Passing", "Warning"], &[]]);
                 }
-                ("taggedaddresses", Value::Object(all)) if !self.is_strict => {
+                ("taggedaddresses", Value::Object(all)) => {
                     for (tag, address) in all {
                         self.review_fields(&format!("{field}.{tag}"), address, [&["Address", "Port"], &[]]);
                     }
@@ -425,7 +386,7 @@ const CHECK_FIELDS: [&[&str]; 2] = [
 ];
 
 /// Validates a check definition.
-fn valid(path: &str, check: &CheckSpec) -> Result<(), FieldError> {
+fn valid(path: &str, check: &CheckDefinition) -> Result<(), FieldError> {
     checks::validate(check).map_err(|error| FieldError {
         field: path.to_owned(),
         why: format!("the check {:?} is invalid: {error}", check.id),

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::coordinate::Coordinate;
@@ -30,6 +31,15 @@ pub struct Service {
     pub weights: Weights,
     /// Consul's flag for externally managed tags. It is reported to clients but has no effect.
     pub enable_tag_override: bool,
+    /// Further addresses of the service, under names such as `wan`.
+    #[serde(skip_serializing_if = "SortedMap::is_empty")]
+    pub tagged_addresses: SortedMap<String, TaggedAddress>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaggedAddress {
+    pub address: String,
+    pub port: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +86,7 @@ pub struct Check {
 /// The definition of a check. The definition stays on the member that runs the check; only results are
 /// replicated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckDefinition {
+pub(crate) struct CheckDefinition {
     pub id: String,
     pub name: String,
     #[serde(default)]
@@ -91,13 +101,77 @@ pub struct CheckDefinition {
     /// How long the check may be critical before its service is deregistered.
     #[serde(default)]
     pub deregister_after: Option<Duration>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub thresholds: Option<Thresholds>,
+    /// Set for an alias check. The probe is then the placeholder [`NEVER_EXPIRES`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alias: Option<Alias>,
 }
+
+/// How many consecutive successes or failures it takes to change a check's status. A warning counts as a
+/// success.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Thresholds {
+    pub(crate) success_before_passing: u16,
+    pub(crate) failures_before_warning: u16,
+    pub(crate) failures_before_critical: u16,
+}
+
+/// The member or service whose health an alias check mirrors.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Alias {
+    /// Empty for this member.
+    pub(crate) node: String,
+    /// A service id. Empty for the member itself.
+    pub(crate) service: String,
+}
+
+/// The services, checks and tags that the configuration defines for this host. A reload replaces them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HostSpec {
+    pub(crate) services: Vec<(Service, Vec<CheckDefinition>)>,
+    /// The checks that are defined outside a service.
+    pub(crate) checks: Vec<CheckDefinition>,
+    pub(crate) tags: BTreeMap<String, String>,
+}
+
+impl CheckDefinition {
+    /// The value of [`Check::kind`].
+    pub(crate) fn kind(&self) -> &'static str {
+        if self.alias.is_some() {
+            "alias"
+        } else if self.id == maintenance_id(&self.service) {
+            "maintenance"
+        } else {
+            self.probe.kind()
+        }
+    }
+}
+
+impl HostSpec {
+    /// All checks. If two have the same id, the later one wins.
+    pub(crate) fn all_checks(&self) -> impl Iterator<Item = &CheckDefinition> {
+        self.services.iter().flat_map(|(_, checks)| checks).chain(&self.checks)
+    }
+}
+
+/// The id of the check that keeps a service in maintenance mode, or the whole member if `service` is empty.
+pub(crate) fn maintenance_id(service: &str) -> String {
+    if service.is_empty() {
+        "_node_maintenance".to_owned()
+    } else {
+        format!("_service_maintenance:{service}")
+    }
+}
+
+/// The placeholder probe for maintenance and alias checks, whose status the daemon sets directly.
+pub(crate) const NEVER_EXPIRES: Probe = Probe::Ttl { ttl: Duration::from_secs(100 * 365 * 24 * 3600) };
 
 /// How a check determines its status. An interval below one second is rounded up to one second. A timeout of
 /// 0 selects the default: 30 s for scripts and 10 s otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Probe {
+pub(crate) enum Probe {
     /// An external program reports the status. The check becomes critical if no report arrives within `ttl`.
     Ttl { ttl: Duration },
     /// Runs a command. Exit status 0 is passing, 1 is warning, and anything else is critical.
@@ -131,7 +205,7 @@ pub enum Probe {
 /// The TLS verification settings of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Tls {
+pub(crate) struct Tls {
     /// The name expected in the certificate, if it differs from the host name.
     pub server_name: String,
     /// Whether to skip certificate verification.
@@ -188,7 +262,7 @@ pub struct Query {
 
 /// A command from a client or operator to this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub(crate) enum Command {
     /// Adds or replaces a service. If `replaces_checks` is set, the service's existing checks are removed
     /// unless they are in `checks`.
     Register {
@@ -205,6 +279,10 @@ pub enum Command {
     },
     DeregisterCheck {
         check: String,
+    },
+    /// Sets tags of this member, and deletes those whose value is `None`.
+    ChangeTags {
+        changes: SortedMap<String, Option<String>>,
     },
     /// Sets the status of a TTL check.
     Report {
@@ -298,4 +376,33 @@ pub(super) enum ProblemKind {
     Quorum,
     /// This daemon refuses its clients, or has reached a limit.
     Service,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+
+    fn assert_round_trips<T: Serialize + DeserializeOwned>(json: &str) {
+        let value: T = serde_json::from_str(json).expect("valid");
+        assert_eq!(serde_json::to_string(&value).expect("JSON"), json);
+    }
+
+    /// Members store and exchange this JSON. A field that version 0.1 lacks appears only if it is set.
+    #[test]
+    fn the_json_of_services_and_checks_stays_the_same() {
+        let service = r#"{"id":"a","name":"b","tags":[],"meta":{},"address":"","port":1,"#;
+        let weights = r#""weights":{"passing":1,"warning":1},"enable_tag_override":false"#;
+        for rest in ["}", r#","tagged_addresses":{"wan":{"address":"c","port":2}}}"#] {
+            assert_round_trips::<Service>(&[service, weights, rest].concat());
+        }
+        let check = r#"{"id":"a","name":"b","notes":"","service":"","status":"critical","#;
+        let probe = r#""probe":{"ttl":{"ttl":{"secs":1,"nanos":0}}},"deregister_after":null"#;
+        let thresholds = r#","thresholds":{"success_before_passing":1,"failures_before_warning":2,"#;
+        let alias = r#""failures_before_critical":3},"alias":{"node":"c","service":"d"}}"#;
+        for rest in ["}", &[thresholds, alias].concat()] {
+            assert_round_trips::<CheckDefinition>(&[check, probe, rest].concat());
+        }
+    }
 }

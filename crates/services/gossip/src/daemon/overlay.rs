@@ -36,12 +36,11 @@ use super::directory::Directory;
 use super::events::{self, Events};
 use super::gossiperl;
 use super::handlers::{HandlerOutput, Handlers, MemberChange};
-use super::model::{ClientNotification, Command, Member, Problem};
+use super::model::{ClientNotification, Command, Member, Problem, Service};
 use super::page::Page;
 use super::problems;
 use super::quorum::Advert;
 use super::settings::{OverlaySettings, Settings};
-use super::spec::ServiceSpec;
 use super::streams::Streams;
 
 pub(super) struct Overlay {
@@ -462,9 +461,9 @@ impl Overlay {
         let Some(name) = self.cluster.member(id).map(|view| view.record.name.clone()) else { return };
         self.directory.forget_external_node(&name);
         if let Some(service) = key.strip_prefix(SERVICE) {
-            let value: Option<ServiceSpec> = value.and_then(|value| serde_json::from_slice(&value).ok());
+            let value: Option<Service> = value.and_then(|value| serde_json::from_slice(&value).ok());
             self.page.service_changed(now, &name, service, value.as_deref());
-            self.directory.set_service_spec(&name, service, value);
+            self.directory.set_service(&name, service, value);
         } else if let Some(check) = key.strip_prefix(CHECK) {
             self.check_changed(now, &name, check, value.as_ref());
         } else if key.starts_with(events::EVENT) {

@@ -10,8 +10,7 @@ use ovid_agent::sorted::SortedMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::model::{Command, Probe};
-use super::spec::{CheckSpec, HostSpec, Operation, ServiceSpec};
+use super::model::{CheckDefinition, Command, HostSpec, Probe, Service};
 use super::storage::Storage;
 use super::tags;
 
@@ -19,8 +18,8 @@ use super::tags;
 /// and clients' persisted changes override them.
 #[derive(Debug, Default)]
 pub(super) struct Registered {
-    pub(super) services: SortedMap<String, ServiceSpec>,
-    pub(super) checks: SortedMap<String, CheckSpec>,
+    pub(super) services: SortedMap<String, Service>,
+    pub(super) checks: SortedMap<String, CheckDefinition>,
     pub(super) tags: BTreeMap<String, String>,
     /// The configured services and checks that a client has overridden, such as `service "web"`.
     overridden: Vec<String>,
@@ -28,20 +27,20 @@ pub(super) struct Registered {
     pub(super) obsolete: Vec<(String, Option<Bytes>)>,
 }
 
-/// The changes that an operation makes to the persistent state. Empty if its effect need not survive a
+/// The changes that a command makes to the persistent state. Empty if its effect need not survive a
 /// restart.
 pub(super) fn changes(
     storage: &Storage,
     overlay: &str,
     configured: &HostSpec,
-    operation: &Operation,
+    command: &Command,
 ) -> Vec<(String, Option<Bytes>)> {
     let checks_of = |service: &str| {
-        let checks = values::<CheckSpec>(storage, &check_key(overlay, ""));
-        checks.filter(|check| check.service == service).map(|check| check.definition.id).collect::<Vec<_>>()
+        let checks = values::<CheckDefinition>(storage, &check_key(overlay, ""));
+        checks.filter(|check| check.service == service).map(|check| check.id).collect::<Vec<_>>()
     };
-    match operation {
-        Operation::Register { service, checks, replaces_checks } => {
+    match command {
+        Command::Register { service, checks, replaces_checks } => {
             let mut changes = vec![(service_key(overlay, &service.id), Some(json(service)))];
             if *replaces_checks {
                 changes.extend(checks_of(&service.id).iter().map(|id| (check_key(overlay, id), None)));
@@ -49,14 +48,14 @@ pub(super) fn changes(
             changes.extend(checks.iter().map(|check| (check_key(overlay, &check.id), Some(json(check)))));
             changes
         }
-        Operation::Other(Command::Deregister { service }) => {
+        Command::Deregister { service } => {
             let checks = checks_of(service).into_iter().map(|id| (check_key(overlay, &id), None));
             checks.chain([(service_key(overlay, service), None)]).collect()
         }
-        Operation::RegisterCheck(check) => vec![(check_key(overlay, &check.id), Some(json(check)))],
-        Operation::Other(Command::DeregisterCheck { check }) => vec![(check_key(overlay, check), None)],
-        Operation::ChangeTags(changes) => tags::to_store(overlay, &configured.tags, changes),
-        Operation::Other(_) => Vec::new(),
+        Command::RegisterCheck { check } => vec![(check_key(overlay, &check.id), Some(json(check)))],
+        Command::DeregisterCheck { check } => vec![(check_key(overlay, check), None)],
+        Command::ChangeTags { changes } => tags::to_store(overlay, &configured.tags, changes),
+        _ => Vec::new(),
     }
 }
 
@@ -68,13 +67,13 @@ impl Registered {
         let services = configured.services.iter().map(|(service, _)| (service.id.clone(), service.clone()));
         all.services.extend(services);
         all.checks.extend(configured.all_checks().map(|check| (check.id.clone(), check.clone())));
-        for service in values::<ServiceSpec>(storage, &service_key(overlay, "")) {
+        for service in values::<Service>(storage, &service_key(overlay, "")) {
             if all.services.get(&service.id).is_some_and(|configured| *configured != service) {
                 all.overridden.push(format!("service {:?}", service.id));
             }
             all.services.insert(service.id.clone(), service);
         }
-        for check in values::<CheckSpec>(storage, &check_key(overlay, "")) {
+        for check in values::<CheckDefinition>(storage, &check_key(overlay, "")) {
             let is_orphan = !check.service.is_empty() && !all.services.contains_key(&check.service);
             if is_orphan || !allows_scripts && matches!(check.probe, Probe::Script { .. }) {
                 continue;
@@ -137,6 +136,8 @@ mod tests {
             status: Status::Critical,
             probe,
             deregister_after: None,
+            thresholds: None,
+            alias: None,
         }
     }
 
@@ -161,7 +162,7 @@ mod tests {
     fn registrations_survive_a_restart() {
         let mut storage = Storage::new(false);
         let mut execute = |command: &Command| {
-            let values = changes(&storage, "o", &HostSpec::default(), &command.clone().into());
+            let values = changes(&storage, "o", &HostSpec::default(), command);
             storage.apply(&Change { token: 0, values }.to_record());
         };
         execute(&web(vec![check("a", "web", ttl())], true));
@@ -176,7 +177,7 @@ mod tests {
             execute(&Command::RegisterCheck { check: check(id, service, probe) });
         }
         let ids = |storage: &Storage, from_files: &[&str], allows_scripts| {
-            let service = |id: &&str| Service { id: (*id).to_owned(), ..Service::default() }.into();
+            let service = |id: &&str| Service { id: (*id).to_owned(), ..Service::default() };
             let services = from_files.iter().map(|id| (service(id), Vec::new())).collect();
             let all =
                 Registered::of(storage, "o", &HostSpec { services, ..HostSpec::default() }, allows_scripts);
@@ -185,14 +186,14 @@ mod tests {
         assert_eq!(ids(&storage, &["db"], true), ["db", "web", "a", "b", "file", "host", "script"]);
         assert_eq!(ids(&storage, &[], false), ["web", "a", "b", "host"]);
         let mut execute = |command: &Command| {
-            let values = changes(&storage, "o", &HostSpec::default(), &command.clone().into());
+            let values = changes(&storage, "o", &HostSpec::default(), command);
             storage.apply(&Change { token: 0, values }.to_record());
         };
         execute(&web(vec![check("c", "web", ttl())], true));
         execute(&Command::DeregisterCheck { check: "host".to_owned() });
         assert_eq!(ids(&storage, &[], false), ["web", "c"]);
         let deregister = Command::Deregister { service: "web".to_owned() };
-        let values = changes(&storage, "o", &HostSpec::default(), &deregister.into());
+        let values = changes(&storage, "o", &HostSpec::default(), &deregister);
         storage.apply(&Change { token: 0, values }.to_record());
         assert_eq!(ids(&storage, &[], false), Vec::<String>::new());
     }

@@ -19,9 +19,9 @@ use ovid_agent::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::model::HostSpec;
 use super::overlay::Overlay;
 use super::registrations::Registered;
-use super::spec::HostSpec;
 use super::{Gossip, Restrictions, refused};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

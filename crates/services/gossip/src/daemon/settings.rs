@@ -13,8 +13,8 @@ use super::cluster::keys::Key;
 use super::gossiperl::settings::seed;
 use super::gossiperl::{self, Access, Protocol};
 use super::handlers::Handler;
+use super::model::HostSpec;
 use super::reload::LoaderAddress;
-use super::spec::HostSpec;
 
 /// A daemon's configuration. `ovid gossip serve` generates it from its options.
 #[derive(Clone, Debug)]

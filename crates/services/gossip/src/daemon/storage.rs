@@ -15,8 +15,8 @@ use serde_json::from_slice;
 use super::GOSSIPERL_KEY;
 use super::bridge::StoredSubscriber;
 use super::gossiperl::Saved;
+use super::model::{CheckDefinition, Service};
 use super::overlay::{KeyGeneration, StoredReport};
-use super::spec::{CheckSpec, ServiceSpec};
 use super::tags::StoredTag;
 
 #[derive(Debug, Default)]
@@ -73,8 +73,8 @@ pub(super) fn is_readable(key: &str, value: &Bytes) -> bool {
     match key.split_once('/').map(|(kind, _)| kind) {
         _ if key == GOSSIPERL_KEY => from_slice::<Saved>(value).is_ok(),
         Some("voters") => value == "true",
-        Some("service") => from_slice::<ServiceSpec>(value).is_ok(),
-        Some("check") => from_slice::<CheckSpec>(value).is_ok(),
+        Some("service") => from_slice::<Service>(value).is_ok(),
+        Some("check") => from_slice::<CheckDefinition>(value).is_ok(),
         Some("tag") => from_slice::<StoredTag>(value).is_ok(),
         Some("members") => from_slice::<Vec<SocketAddr>>(value).is_ok(),
         Some("keys") => from_slice::<KeyGeneration>(value).is_ok(),

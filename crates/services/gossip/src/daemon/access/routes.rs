@@ -7,7 +7,7 @@ use crate::daemon::acl::Resource::{Acl, Agent, Event, Keyring, Node, Operator, S
 use crate::daemon::acl::{Rights, denied};
 use crate::daemon::consul::path_end;
 use crate::daemon::directory::Directory;
-use crate::daemon::spec::{CheckSpec, Operation};
+use crate::daemon::model::{CheckDefinition, Command};
 
 /// Whom a route is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,16 +96,16 @@ pub(super) fn authorize(
 pub(in crate::daemon) fn authorize_registration(
     rights: &Rights,
     directory: &Directory,
-    operation: &Operation,
+    command: &Command,
 ) -> Result<(), HttpResponse> {
-    let (new, checks) = match operation {
-        Operation::Register { service, checks, .. } => {
+    let (new, checks) = match command {
+        Command::Register { service, checks, .. } => {
             rights.require(Service, &service.name, Write)?;
             authorize_service(rights, directory, &service.id)?;
             (Some(&service.id), &checks[..])
         }
-        Operation::RegisterCheck(check) => (None, std::slice::from_ref(check)),
-        Operation::ChangeTags(_) | Operation::Other(_) => return Ok(()),
+        Command::RegisterCheck { check } => (None, std::slice::from_ref(check)),
+        _ => return Ok(()),
     };
     for check in checks {
         if new.is_none_or(|new| new.is_empty() || *new != check.service) {
@@ -138,7 +138,11 @@ fn authorize_subject(rights: &Rights, directory: &Directory, service: &str) -> R
 }
 
 /// An alias check reveals the health of its target.
-fn authorize_alias(rights: &Rights, directory: &Directory, check: &CheckSpec) -> Result<(), HttpResponse> {
+fn authorize_alias(
+    rights: &Rights,
+    directory: &Directory,
+    check: &CheckDefinition,
+) -> Result<(), HttpResponse> {
     let Some(alias) = &check.alias else { return Ok(()) };
     let node = if alias.node.is_empty() { directory.own() } else { &alias.node };
     if !alias.node.is_empty() {

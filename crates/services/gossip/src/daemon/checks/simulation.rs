@@ -40,7 +40,17 @@ impl Agent for Host {
                 ] {
                     let (id, name, notes) = (probe.kind().to_owned(), String::new(), String::new());
                     let (service, status, deregister_after) = ("web".to_owned(), Status::Critical, None);
-                    let check = CheckDefinition { id, name, notes, service, status, probe, deregister_after };
+                    let check = CheckDefinition {
+                        id,
+                        name,
+                        notes,
+                        service,
+                        status,
+                        probe,
+                        deregister_after,
+                        thresholds: None,
+                        alias: None,
+                    };
                     self.checks.register(now, check).expect("valid");
                 }
             }

@@ -143,7 +143,17 @@ impl Host {
 fn check(probe: Probe) -> CheckDefinition {
     let (id, name, service) = ("service:web".to_owned(), "web".to_owned(), "web".to_owned());
     let (notes, status, deregister_after) = (String::new(), Status::Critical, None);
-    CheckDefinition { id, name, notes, service, status, probe, deregister_after }
+    CheckDefinition {
+        id,
+        name,
+        notes,
+        service,
+        status,
+        probe,
+        deregister_after,
+        thresholds: None,
+        alias: None,
+    }
 }
 
 fn script(interval: u64) -> CheckDefinition {

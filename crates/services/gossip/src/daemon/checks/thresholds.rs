@@ -1,7 +1,6 @@
 //! Damps a flapping check: its status changes only after several consecutive successes or failures.
 
-use crate::daemon::model::Status;
-use crate::daemon::spec::Thresholds;
+use crate::daemon::model::{Status, Thresholds};
 
 /// The current number of consecutive successes or failures.
 #[derive(Clone, Copy, Debug)]

@@ -6,17 +6,16 @@ use serde_json::{Value, json};
 
 use super::super::acl::{Level, Resource};
 use super::super::directory::{Directory, Instance};
-use super::super::model::{CheckDefinition, Command, Probe, Status};
+use super::super::model::{CheckDefinition, Command, NEVER_EXPIRES, Probe, Status, maintenance_id};
 use super::super::prometheus;
-use super::super::spec::{CheckSpec, NEVER_EXPIRES, Operation, maintenance_id};
 use super::catalog::{list, map};
 use super::description::{API_VERSION, REVISION};
 use super::fields::{FieldError, Fields};
 use super::responses::{AgentMember, Check, Service};
 use super::{Settings, body, definition, flag, path_end, refused};
 
-/// The operation that a request asks for, which is `None` if nothing has to change, or an error response.
-type Change = Result<Option<Operation>, HttpResponse>;
+/// The command that a request asks for, which is `None` if nothing has to change, or an error response.
+type Change = Result<Option<Command>, HttpResponse>;
 
 /// The maximum number of services per member, and the maximum number of checks per member.
 const SERVICES_MAX: usize = 4096;
@@ -88,7 +87,7 @@ pub(super) fn change(
     Some(match path {
         ["service", "register"] => register_service(settings, directory, request),
         ["service", "deregister", ..] => Ok(match directory.service(directory.own(), &id) {
-            Some(_) => execute(Command::Deregister { service: id }),
+            Some(_) => Some(Command::Deregister { service: id }),
             None => None,
         }),
         ["service", "maintenance", ..] => match directory.service(directory.own(), &id) {
@@ -98,7 +97,7 @@ pub(super) fn change(
         ["maintenance"] => maintenance(directory, request, String::new()),
         ["check", "register"] => register_check(settings, directory, request),
         ["check", "deregister", ..] => Ok(match directory.check(directory.own(), &id) {
-            Some(_) => execute(Command::DeregisterCheck { check: id }),
+            Some(_) => Some(Command::DeregisterCheck { check: id }),
             None => None,
         }),
         ["check", "pass", ..] => report(directory, id, Status::Passing, note(request)),
@@ -108,9 +107,9 @@ pub(super) fn change(
         ["join", ..] if request.param("wan").is_some_and(|wan| !matches!(&*wan, "0" | "false")) => {
             Err(refused(501, "WAN federation is not supported; omit `wan` to join a member"))
         }
-        ["join", ..] => Ok(execute(Command::Join { contact: id })),
+        ["join", ..] => Ok(Some(Command::Join { contact: id })),
         ["reload"] => Err(refused(501, "only `ovid gossip serve` can reload its configuration")),
-        ["leave"] => Ok(execute(Command::Leave)),
+        ["leave"] => Ok(Some(Command::Leave)),
         ["force-leave", ..] => force_leave(directory, request, id),
         _ => return None,
     })
@@ -155,7 +154,7 @@ fn metrics(directory: &Directory, request: &HttpRequest) -> HttpResponse {
 
 fn register_service(settings: &Settings, directory: &Directory, request: &HttpRequest) -> Change {
     let value = body(request)?;
-    let (service, mut checks) = definition::service_spec("", &value).map_err(|error| field_error(&error))?;
+    let (service, mut checks) = definition::service("", &value).map_err(|error| field_error(&error))?;
     for check in &checks {
         allow(settings, check)?;
     }
@@ -176,20 +175,20 @@ fn register_service(settings: &Settings, directory: &Directory, request: &HttpRe
     // Replacing the checks would remove the maintenance check, so add it again to stay in maintenance mode.
     let maintenance = directory.check(own, &maintenance_id(&service.id));
     if let Some(check) = maintenance.filter(|_| replaces_checks) {
-        checks.push(maintenance_check(check.service.clone(), check.notes.clone()).into());
+        checks.push(maintenance_check(check.service.clone(), check.notes.clone()));
     }
-    Ok(execute(Operation::Register { service, checks, replaces_checks }))
+    Ok(Some(Command::Register { service, checks, replaces_checks }))
 }
 
 fn register_check(settings: &Settings, directory: &Directory, request: &HttpRequest) -> Change {
     let value = body(request)?;
-    let check = definition::check_spec("", &value).map_err(|error| field_error(&error))?;
+    let check = definition::check("", &value).map_err(|error| field_error(&error))?;
     allow(settings, &check)?;
     if !check.service.is_empty() && directory.service(directory.own(), &check.service).is_none() {
         return Err(refused(400, format!("ServiceID: this member has no service {:?}", check.service)));
     }
     check_capacity(directory, std::slice::from_ref(&check))?;
-    Ok(execute(Operation::RegisterCheck(check)))
+    Ok(Some(Command::RegisterCheck { check }))
 }
 
 fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpResponse> {
@@ -209,7 +208,7 @@ pub(in crate::daemon) fn add_vitals(directory: &Directory, vitals: &mut Vitals) 
     vitals.limit(&format!("checks in {overlay}"), directory.checks_of(own).count(), CHECKS_MAX);
 }
 
-fn check_capacity(directory: &Directory, checks: &[CheckSpec]) -> Result<(), HttpResponse> {
+fn check_capacity(directory: &Directory, checks: &[CheckDefinition]) -> Result<(), HttpResponse> {
     let own = directory.own();
     let new = checks.iter().filter(|check| directory.check(own, &check.id).is_none()).count();
     if new > 0 && directory.checks_of(own).count() + new > CHECKS_MAX {
@@ -238,7 +237,7 @@ fn update(directory: &Directory, request: &HttpRequest, id: String) -> Change {
 
 fn report(directory: &Directory, check: String, status: Status, output: String) -> Change {
     match directory.check(directory.own(), &check) {
-        Some(known) if known.kind == "ttl" => Ok(execute(Command::Report { check, status, output })),
+        Some(known) if known.kind == "ttl" => Ok(Some(Command::Report { check, status, output })),
         Some(known) => {
             let why =
                 format!("check {check:?} has type {}, not TTL, so its status cannot be set", known.kind);
@@ -256,11 +255,11 @@ fn maintenance(directory: &Directory, request: &HttpRequest, service: String) ->
     if flag(request, "enable")? {
         let reason = request.param("reason").filter(|reason| !reason.is_empty());
         let reason = reason.unwrap_or_else(|| "Maintenance mode is enabled; no reason was given.".to_owned());
-        return Ok(execute(Command::RegisterCheck { check: maintenance_check(service, reason) }));
+        return Ok(Some(Command::RegisterCheck { check: maintenance_check(service, reason) }));
     }
     let check = maintenance_id(&service);
     let is_on = directory.check(directory.own(), &check).is_some();
-    Ok(if is_on { execute(Command::DeregisterCheck { check }) } else { None })
+    Ok(if is_on { Some(Command::DeregisterCheck { check }) } else { None })
 }
 
 /// Builds the check that represents maintenance mode. It stays critical until it is removed.
@@ -274,6 +273,8 @@ fn maintenance_check(service: String, reason: String) -> CheckDefinition {
         status: Status::Critical,
         probe: NEVER_EXPIRES,
         deregister_after: None,
+        thresholds: None,
+        alias: None,
     }
 }
 
@@ -284,12 +285,7 @@ fn force_leave(directory: &Directory, request: &HttpRequest, member: String) -> 
     if member == directory.own() {
         return Err(refused(400, "a member cannot force-leave itself; use /v1/agent/leave"));
     }
-    Ok(execute(Command::ForceLeave { member, prune: flag(request, "prune")? }))
-}
-
-#[expect(clippy::unnecessary_wraps, reason = "the result is part of a `Change`")]
-fn execute(operation: impl Into<Operation>) -> Option<Operation> {
-    Some(operation.into())
+    Ok(Some(Command::ForceLeave { member, prune: flag(request, "prune")? }))
 }
 
 fn unknown_service(id: &str) -> HttpResponse {

@@ -7,51 +7,16 @@ use std::time::Duration;
 use ovid_agent::sorted::SortedMap;
 use serde_json::Value;
 
-use super::super::model::{CheckDefinition, Command, Probe, Service, Status, Tls, Weights};
-use super::super::spec::{Alias, CheckSpec, NEVER_EXPIRES, ServiceSpec, TaggedAddress, Thresholds};
+use super::super::model::{
+    Alias, CheckDefinition, NEVER_EXPIRES, Probe, Service, Status, TaggedAddress, Thresholds, Tls, Weights,
+};
 use super::fields::{FieldError, Fields};
 
-/// A service with its checks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceDefinition {
-    pub service: Service,
-    pub checks: Vec<CheckDefinition>,
-}
-
-impl ServiceDefinition {
-    /// The command that registers the service.
-    pub fn register(self, replaces_checks: bool) -> Command {
-        Command::Register { service: self.service, checks: self.checks, replaces_checks }
-    }
-}
-
-/// Parses a service definition. `path` is its location in the document, used in errors.
-///
-/// The result type cannot represent tagged addresses, thresholds or alias checks. Tagged addresses are
-/// dropped, and the other two cause an error.
-pub fn service(path: &str, value: &Value) -> Result<ServiceDefinition, FieldError> {
-    let (ServiceSpec { service, .. }, checks) = service_spec(path, value)?;
-    let checks = checks.into_iter().map(|check| released(path, check)).collect::<Result<_, _>>()?;
-    Ok(ServiceDefinition { service, checks })
-}
-
-/// Parses a standalone check definition, with the same restrictions as [`service`].
-pub fn check(path: &str, value: &Value) -> Result<CheckDefinition, FieldError> {
-    released(path, check_spec(path, value)?)
-}
-
-pub(in crate::daemon) const NOT_RELEASED: &str = "only `ovid gossip serve` supports thresholds and aliases";
-
-fn released(path: &str, check: CheckSpec) -> Result<CheckDefinition, FieldError> {
-    let field = if path.is_empty() { "the definition" } else { path };
-    check.into_released().ok_or_else(|| FieldError { field: field.to_owned(), why: NOT_RELEASED.to_owned() })
-}
-
-/// Parses a service with its checks.
-pub(in crate::daemon) fn service_spec(
+/// Parses a service with its checks. `path` is its location in the document, used in errors.
+pub(in crate::daemon) fn service(
     path: &str,
     value: &Value,
-) -> Result<(ServiceSpec, Vec<CheckSpec>), FieldError> {
+) -> Result<(Service, Vec<CheckDefinition>), FieldError> {
     let fields = Fields::of(path, value)?;
     reject_unsupported(&fields, SERVICE_UNSUPPORTED)?;
     let name = fields.text("Name")?;
@@ -68,13 +33,14 @@ pub(in crate::daemon) fn service_spec(
         weights: weights(&fields)?,
         enable_tag_override: fields.flag("EnableTagOverride")?,
         id,
+        tagged_addresses: SortedMap::new(),
     };
     let checks = checks_of(&fields, &service)?;
-    Ok((ServiceSpec { service, tagged_addresses: tagged_addresses(&fields)? }, checks))
+    Ok((Service { tagged_addresses: tagged_addresses(&fields)?, ..service }, checks))
 }
 
 /// Parses a standalone check.
-pub(in crate::daemon) fn check_spec(path: &str, value: &Value) -> Result<CheckSpec, FieldError> {
+pub(in crate::daemon) fn check(path: &str, value: &Value) -> Result<CheckDefinition, FieldError> {
     let fields = Fields::of(path, value)?;
     let name = fields.text("Name")?;
     let id = id_of_check(&fields)?.unwrap_or_else(|| name.clone());
@@ -121,7 +87,7 @@ fn weights(fields: &Fields<'_>) -> Result<Weights, FieldError> {
 
 /// Parses the checks in `Check` and `Checks`. A check without an id gets one that is built from the service
 /// id and the check's position in the list.
-fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckSpec>, FieldError> {
+fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefinition>, FieldError> {
     let mut values = Vec::new();
     for name in ["Check", "Checks"].into_iter().filter(|name| fields.is_used(name)) {
         values.extend(fields.value(name).into_iter().flat_map(|value| each(&fields.path_of(name), value)));
@@ -130,7 +96,7 @@ fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckSpec>, F
         return Err(fields.error("Checks", format!("a service is limited to {CHECKS_MAX} checks")));
     }
     let is_only = values.len() == 1;
-    let mut checks: Vec<CheckSpec> = Vec::new();
+    let mut checks: Vec<CheckDefinition> = Vec::new();
     for (index, (path, value)) in values.into_iter().enumerate() {
         let fields = Fields::of(&path, value)?;
         let own = id_of_check(&fields)?;
@@ -171,10 +137,15 @@ fn id_of_check(fields: &Fields<'_>) -> Result<Option<String>, FieldError> {
     Ok(Some(id).filter(|id| !id.is_empty()))
 }
 
-fn check_of(fields: &Fields<'_>, id: String, name: String, service: String) -> Result<CheckSpec, FieldError> {
+fn check_of(
+    fields: &Fields<'_>,
+    id: String,
+    name: String,
+    service: String,
+) -> Result<CheckDefinition, FieldError> {
     let alias = Alias { node: fields.text("AliasNode")?, service: fields.text("AliasService")? };
     let alias = Some(alias).filter(|alias| !alias.node.is_empty() || !alias.service.is_empty());
-    let definition = CheckDefinition {
+    Ok(CheckDefinition {
         id,
         name,
         notes: fields.text("Notes")?,
@@ -182,8 +153,9 @@ fn check_of(fields: &Fields<'_>, id: String, name: String, service: String) -> R
         status: status(fields)?.unwrap_or_default(),
         probe: probe(fields)?,
         deregister_after: fields.duration("DeregisterCriticalServiceAfter")?,
-    };
-    Ok(CheckSpec { definition, thresholds: thresholds(fields)?, alias })
+        thresholds: thresholds(fields)?,
+        alias,
+    })
 }
 
 fn thresholds(fields: &Fields<'_>) -> Result<Option<Thresholds>, FieldError> {
@@ -310,7 +282,7 @@ mod tests {
             "name": "web", "id": "web-1", "address": "10.0.0.1", "port": 80, "tags": ["v1"], "meta": {"Team": "a"},
             "check": {"ttl": "10s", "DeregisterCriticalServiceAfter": "1m"},
         });
-        let read = service("", &value).expect("a service");
+        let (read, checks) = service("", &value).expect("a service");
         let expected = Service {
             id: "web-1".into(),
             name: "web".into(),
@@ -320,8 +292,8 @@ mod tests {
             port: 80,
             ..Service::default()
         };
-        assert_eq!(read.service, expected);
-        let check = &read.checks[0];
+        assert_eq!(read, expected);
+        let check = &checks[0];
         assert_eq!((&*check.id, &*check.service, check.status), ("service:web-1", "web-1", Status::Critical));
         assert_eq!(check.probe, Probe::Ttl { ttl: Duration::from_secs(10) });
         assert_eq!(check.deregister_after, Some(Duration::from_secs(60)));
@@ -333,7 +305,7 @@ mod tests {
             "Name": "web", "Check": {"TTL": "1s"},
             "Checks": [{"TCP": "localhost:80", "Interval": "100ms"}, {"CheckID": "own", "Args": ["true"], "Interval": "5s"}],
         });
-        let checks = service("", &value).expect("a service").checks;
+        let checks = service("", &value).expect("a service").1;
         let ids: Vec<&str> = checks.iter().map(|check| &*check.id).collect();
         assert_eq!(ids, ["service:web:1", "service:web:2", "own"]);
         let second = Duration::from_secs(1);
@@ -349,7 +321,7 @@ mod tests {
             "Name": "web", "Kind": "", "Connect": {"Native": false}, "Proxy": null, "Check": {}, "Checks": null,
             "Tags": null, "Meta": null, "Weights": null,
         });
-        assert_eq!(service("", &value).expect("a service").checks, []);
+        assert_eq!(service("", &value).expect("a service").1, []);
     }
 
     #[test]
@@ -372,8 +344,8 @@ mod tests {
     #[test]
     fn tls_settings_of_checks_are_parsed() {
         let probe = |check: Value| {
-            let read = service("", &json!({"Name": "web", "Check": check})).expect("a service");
-            read.checks[0].probe.clone()
+            let (_, checks) = service("", &json!({"Name": "web", "Check": check})).expect("a service");
+            checks[0].probe.clone()
         };
         let (interval, timeout) = (Duration::from_secs(5), Duration::from_secs(10));
         let tls = Tls { server_name: "db.example".to_owned(), any_certificate: false };

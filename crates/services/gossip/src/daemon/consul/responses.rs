@@ -351,7 +351,7 @@ fn service_addresses(instance: Instance<'_>) -> SortedMap<&str, ServiceAddress<'
     {
         all.extend(family_tags(ip).map(|name| (name, ServiceAddress { address, port: *port })));
     }
-    for (name, tagged) in instance.tagged_addresses() {
+    for (name, tagged) in &instance.service.tagged_addresses {
         all.insert(name, ServiceAddress { address: &tagged.address, port: tagged.port });
     }
     all

@@ -62,7 +62,10 @@ impl Daemon {
                 self.directory.set_check("a", check, Some(reported));
             }
             Command::Publish { event } => drop(self.directory.add_event(event.clone())),
-            Command::Join { .. } | Command::Leave | Command::ForceLeave { .. } => {}
+            Command::ChangeTags { .. }
+            | Command::Join { .. }
+            | Command::Leave
+            | Command::ForceLeave { .. } => {}
         }
     }
 

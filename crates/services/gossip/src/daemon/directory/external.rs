@@ -65,7 +65,7 @@ impl Directory {
             .map(|id| (id, None))
             .chain(services.into_iter().map(|(id, service)| (id, Some(service))))
         {
-            self.set_service_spec(name, &id, service);
+            self.set_service(name, &id, service);
         }
         for (id, check) in old_checks
             .into_iter()

@@ -10,16 +10,15 @@ use ovid_agent::sorted::SortedMap;
 
 use super::super::acl::Resource;
 use super::super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
-use super::super::spec::{ServiceSpec, TaggedAddress};
 use super::names::Named;
-use super::{Directory, Entry, Indexed, Indexes, LIVENESS};
+use super::{Directory, Entry, Indexes, LIVENESS};
 
 /// A service instance with the member that runs it.
 #[derive(Clone, Copy, Debug)]
 pub struct Instance<'a> {
     pub member: &'a Member,
     pub service: &'a Service,
-    stored: &'a Indexed<ServiceSpec>,
+    indexes: Indexes,
     entry: &'a Entry,
 }
 
@@ -168,21 +167,22 @@ impl Directory {
 impl<'a> Instance<'a> {
     fn of(entry: &'a Entry, id: &str) -> Option<Self> {
         let stored = entry.services.get(id)?;
-        Some(Self { member: entry.listed()?, service: stored, stored, entry })
+        Some(Self { member: entry.listed()?, service: stored, indexes: stored.indexes, entry })
     }
 
     pub(in crate::daemon) fn indexes(self) -> Indexes {
-        self.stored.indexes
-    }
-
-    pub(in crate::daemon) fn tagged_addresses(self) -> &'a SortedMap<String, TaggedAddress> {
-        &self.stored.tagged_addresses
+        self.indexes
     }
 
     fn all_of(entry: &'a Entry) -> impl Iterator<Item = Self> {
         let member = entry.listed().into_iter();
         member.flat_map(move |member| {
-            entry.services.values().map(move |stored| Self { member, service: stored, stored, entry })
+            entry.services.values().map(move |stored| Self {
+                member,
+                service: stored,
+                indexes: stored.indexes,
+                entry,
+            })
         })
     }
 

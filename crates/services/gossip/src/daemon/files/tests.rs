@@ -4,7 +4,8 @@ use super::*;
 use crate::daemon::model::Probe;
 
 fn errors(text: &str) -> Vec<String> {
-    let findings = ServiceFiles::default().add("web.json", text, Format::Json).expect_err("mistakes");
+    let findings =
+        ServiceFiles::default().add_document("web.json", text, Format::Json).expect_err("mistakes");
     findings.iter().map(ToString::to_string).collect()
 }
 
@@ -15,19 +16,13 @@ fn files_of_consul_are_read_in_json_and_toml() {
     let toml = "[[services]]\nName = \"db\"\n[[services]]\nName = \"cache\"\nenable_tag_override = true\n\
                 [check]\nid = \"disk\"\nservice_id = \"db\"\nttl = \"1m\"";
     let mut files = ServiceFiles::default();
-    files.add("web.json", json, Format::Json).expect("valid");
-    files.add("others.toml", toml, Format::Toml).expect("valid");
-    let commands = files.into_commands().expect("complete");
-    let names: Vec<&str> = commands
-        .iter()
-        .map(|command| match command {
-            Command::Register { service, replaces_checks: true, .. } => &*service.name,
-            Command::RegisterCheck { check } => &*check.id,
-            other => panic!("{other:?}"),
-        })
-        .collect();
+    files.add_document("web.json", json, Format::Json).expect("valid");
+    files.add_document("others.toml", toml, Format::Toml).expect("valid");
+    let host = files.finish().expect("complete").host;
+    let services = host.services.iter().map(|(service, _)| &*service.name);
+    let names: Vec<&str> = services.chain(host.checks.iter().map(|check| &*check.id)).collect();
     assert_eq!(names, ["cache", "db", "web", "disk"]);
-    let Command::Register { checks, .. } = &commands[2] else { unreachable!() };
+    let (_, checks) = &host.services[2];
     let (interval, timeout) = (Duration::from_secs(10), Duration::from_secs(30));
     assert_eq!(checks[0].probe, Probe::Script { command: vec!["check_web".to_owned()], interval, timeout });
 }
@@ -39,8 +34,7 @@ fn every_error_is_reported_with_its_position() {
   {"name": "web", "prot": 80},
   {"name": "db", "port": "x"},
   {"name": "a", "check": {"intervall": "10s", "http": "http://a/"}},
-  {"name": "b", "check": {"http": "http://10.0.0/", "interval": "1s"}},
-  {"name": "web"}],
+  {"name": "b", "check": {"http": "http://10.0.0/", "interval": "1s"}}],
 "node": 1}"#;
     let found = errors(text);
     let expected = [
@@ -49,8 +43,7 @@ fn every_error_is_reported_with_its_position() {
         "5:17: services[2].Check.Interval: HTTP checks need an interval",
         "5:27: services[2].check.intervall: unknown; do you mean `Interval`?",
         "6:3: services[3]: the check \"service:b\" is invalid: HTTP: \"10.0.0\" is not a valid host",
-        "7:4: services[4].ID: web.json already defines a service with the id \"web\"",
-        "8:1: node: a service file may contain only",
+        "7:1: node: unknown",
     ];
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     for (found, expected) in found.iter().zip(expected) {
@@ -74,8 +67,8 @@ fn every_error_is_reported_with_its_position() {
 fn a_check_for_an_undefined_service_is_an_error() {
     let mut files = ServiceFiles::default();
     let text = r#"{"check": {"name": "disk", "service_id": "db", "ttl": "1s"}}"#;
-    files.add("disk.json", text, Format::Json).expect("valid");
-    let error = files.into_commands().expect_err("no service");
+    files.add_document("disk.json", text, Format::Json).expect("valid");
+    let error = files.finish().expect_err("no service");
     assert_eq!(error, "disk.json: the check \"disk\" is for \"db\", which no file defines");
 }
 
@@ -103,7 +96,7 @@ fn hcl_and_json_give_the_same_definitions() {
         (service.meta.len(), service.weights.passing, service.tagged_addresses["wan"].port),
         (2, 3, 81)
     );
-    assert_eq!(checks.iter().map(CheckSpec::kind).collect::<Vec<_>>(), ["alias", "tcp"]);
+    assert_eq!(checks.iter().map(CheckDefinition::kind).collect::<Vec<_>>(), ["alias", "tcp"]);
     assert_eq!(checks[1].thresholds.map(|thresholds| thresholds.failures_before_warning), Some(3));
     assert!(hcl.warnings.is_empty() && json.warnings.is_empty());
     assert_eq!(read("{}").host, HostSpec::default());

@@ -9,8 +9,7 @@ use ovid_agent::time::Time;
 
 use super::Overlay;
 use crate::daemon::directory::liveness;
-use crate::daemon::model::{Check, Status};
-use crate::daemon::spec::Alias;
+use crate::daemon::model::{Alias, Check, Status};
 
 impl Overlay {
     /// Updates the alias checks if the directory has changed. Returns whether it has.
@@ -30,7 +29,7 @@ impl Overlay {
     }
 
     fn alias(&self, check: &str) -> Option<&Alias> {
-        self.checks.spec(check)?.alias.as_ref()
+        self.checks.definition(check)?.alias.as_ref()
     }
 
     /// The status and output of the alias check `id`.

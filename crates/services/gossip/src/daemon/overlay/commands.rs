@@ -9,38 +9,25 @@ use serde::Serialize;
 use super::{CHECK, Overlay, SERVICE, TAGS};
 use crate::daemon::checks::{self, CHECKS_MAX};
 use crate::daemon::cluster::{ITEM_BYTES_MAX, ITEMS_BYTES_MAX};
-use crate::daemon::model::Command;
+use crate::daemon::model::{CheckDefinition, Command, Service};
 use crate::daemon::registrations::Registered;
-use crate::daemon::spec::{CheckSpec, Operation, ServiceSpec};
 use crate::daemon::tags;
 
 impl Overlay {
-    /// Validates an operation before it is persisted.
-    pub(in crate::daemon) fn validate(&self, operation: &Operation) -> Result<(), String> {
-        let valid = |check: &CheckSpec| checks::validate(check).map_err(|error| error.to_string());
-        match operation {
-            Operation::Register { checks, .. } => checks.iter().try_for_each(valid),
-            Operation::RegisterCheck(check) => {
+    /// Validates a command before it is persisted.
+    pub(in crate::daemon) fn validate(&self, command: &Command) -> Result<(), String> {
+        let valid = |check: &CheckDefinition| checks::validate(check).map_err(|error| error.to_string());
+        match command {
+            Command::Register { checks, .. } => checks.iter().try_for_each(valid),
+            Command::RegisterCheck { check } => {
                 let service = &check.service;
                 if !service.is_empty() && self.directory.service(self.directory.own(), service).is_none() {
                     return Err(format!("this member has no service {service:?}"));
                 }
                 valid(check)
             }
-            Operation::ChangeTags(changes) => tags::changed(&self.tags, changes).map(drop),
-            Operation::Other(_) => Ok(()),
-        }
-    }
-
-    /// Executes an operation. The error is a message for the client.
-    pub(in crate::daemon) fn execute(&mut self, now: Time, operation: Operation) -> Result<(), String> {
-        match operation {
-            Operation::Register { service, checks, replaces_checks } => {
-                self.register(now, &service, checks, replaces_checks)
-            }
-            Operation::RegisterCheck(check) => self.register_check(now, check),
-            Operation::ChangeTags(changes) => self.set_tags(now, tags::changed(&self.tags, &changes)?),
-            Operation::Other(command) => self.command(now, command),
+            Command::ChangeTags { changes } => tags::changed(&self.tags, changes).map(drop),
+            _ => Ok(()),
         }
     }
 
@@ -82,13 +69,13 @@ impl Overlay {
         for key in stale {
             self.cluster.remove(now, &key);
         }
-        let stale = self.checks.specs().filter(|check| !checks.contains_key(&check.id));
+        let stale = self.checks.definitions().filter(|check| !checks.contains_key(&check.id));
         for id in stale.map(|check| check.id.clone()).collect::<Vec<_>>() {
             self.checks.deregister(&id);
         }
         let mut results = Vec::new();
         for (id, check) in checks {
-            if self.checks.spec(&id) != Some(&check) {
+            if self.checks.definition(&id) != Some(&check) {
                 results.push(self.register_check(now, check).map_err(|why| format!("check {id:?}: {why}")));
             }
         }
@@ -101,9 +88,14 @@ impl Overlay {
         results.into_iter().filter_map(Result::err).collect()
     }
 
-    pub(in crate::daemon) fn command(&mut self, now: Time, command: Command) -> Result<(), String> {
+    /// Executes a command. The error is a message for the client.
+    pub(in crate::daemon) fn execute(&mut self, now: Time, command: Command) -> Result<(), String> {
         match command {
-            Command::Register { .. } | Command::RegisterCheck { .. } => self.execute(now, command.into()),
+            Command::Register { service, checks, replaces_checks } => {
+                self.register(now, &service, checks, replaces_checks)
+            }
+            Command::RegisterCheck { check } => self.register_check(now, check),
+            Command::ChangeTags { changes } => self.set_tags(now, tags::changed(&self.tags, &changes)?),
             Command::Deregister { service } => {
                 self.checks.deregister_service(&service, &[]);
                 self.publish_item(now, &format!("{SERVICE}{service}"), None)
@@ -153,20 +145,20 @@ impl Overlay {
         Ok(())
     }
 
-    fn register_check(&mut self, now: Time, check: CheckSpec) -> Result<(), String> {
+    fn register_check(&mut self, now: Time, check: CheckDefinition) -> Result<(), String> {
         self.unsaved_reports.insert(check.id.clone());
         if check.alias.is_some() {
             self.aliases.insert(check.id.clone());
         }
         self.aliases_updated_at = None;
-        self.checks.register_spec(now, check).map_err(|error| error.to_string())
+        self.checks.register(now, check).map_err(|error| error.to_string())
     }
 
     fn register(
         &mut self,
         now: Time,
-        service: &ServiceSpec,
-        checks: Vec<CheckSpec>,
+        service: &Service,
+        checks: Vec<CheckDefinition>,
         replaces_checks: bool,
     ) -> Result<(), String> {
         if replaces_checks {

@@ -6,9 +6,9 @@ fn thresholds_hold_back_results_until_enough_agree() {
         "Name": "c", "Args": ["x"], "Interval": "1s",
         "SuccessBeforePassing": 2, "FailuresBeforeWarning": 2, "FailuresBeforeCritical": 3,
     });
-    let check = crate::daemon::consul::definition::check_spec("", &check).expect("valid");
+    let check = crate::daemon::consul::definition::check("", &check).expect("valid");
     let mut host = Host::new();
-    host.checks.register_spec(host.now, check).expect("valid");
+    host.checks.register(host.now, check).expect("valid");
     let statuses = "02022202200".chars().map(|exit| {
         host.begin_run();
         host.end_command(CommandExit::Status(if exit == '0' { 0 } else { 2 }), "");

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{Call, invalid};
 use crate::daemon::consul::body;
-use crate::daemon::consul::definition::{each, service_spec, status};
+use crate::daemon::consul::definition::{self, each, status};
 use crate::daemon::consul::fields::{FieldError, Fields, normalise};
 use crate::daemon::directory::{Directory, LIVENESS};
 use crate::daemon::model::Check;
@@ -56,7 +56,7 @@ fn registration_of(value: &Value, directory: &Directory) -> Result<Registration,
         let definition = kept
             .map(|(field, value)| (field.clone(), value.clone()))
             .chain([("Name".to_owned(), name.into())]);
-        let (service, checks) = service_spec("Service", &definition.collect())?;
+        let (service, checks) = definition::service("Service", &definition.collect())?;
         if !checks.is_empty() {
             return Err(fields.error(
                 "Service",

@@ -6,15 +6,14 @@ use ovid_service::Context;
 use serde::{Deserialize, Serialize};
 
 use super::{Body, Command, NODES, Refusal, Store};
-use crate::daemon::model::Check;
-use crate::daemon::spec::ServiceSpec;
+use crate::daemon::model::{Check, Service};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Node {
     /// An IP address or a host name.
     pub(crate) address: String,
     pub(crate) meta: BTreeMap<String, String>,
-    pub(crate) services: BTreeMap<String, ServiceSpec>,
+    pub(crate) services: BTreeMap<String, Service>,
     pub(crate) checks: BTreeMap<String, Check>,
 }
 

@@ -6,8 +6,8 @@ use ovid_agent::{Opening, Why};
 use super::*;
 use crate::daemon::Restrictions;
 use crate::daemon::files::ServiceFiles;
+use crate::daemon::model::HostSpec;
 use crate::daemon::reload::Loaded;
-use crate::daemon::spec::HostSpec;
 
 const LOADER: Conn = Conn(7);
 

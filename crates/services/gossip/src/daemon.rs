@@ -62,7 +62,7 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
     Agent, Carries, Configure, Conn, Exchange, Framing, Guard, HttpAccess, HttpResponse, HttpSettings, Input,
-    LogKeeper, Mistake, NetworkRequest, NoMessage, Outbox, PortId, Refusal, Row, Setup, Stream,
+    LogKeeper, Mistake, NetworkRequest, Outbox, PortId, Refusal, Row, Setup, Stream,
 };
 use ovid_log::values::{Change, ReplayCheck};
 
@@ -78,6 +78,7 @@ use self::long_responses::LongResponses;
 use self::model::{Command, Problem, ProblemKind};
 use self::overlay::{Overlay, OverlayContext, Ports};
 use self::quorum::Quorum;
+use self::quorum::packet::Local;
 use self::reads::Reads;
 use self::registrations::Registered;
 use self::reload::Reloads;
@@ -93,6 +94,7 @@ pub struct Gossip {
     secret: [u8; 32],
     calendar: Calendar,
     has_log: bool,
+    has_voter: bool,
     storage: Storage,
     replay: ReplayCheck,
     /// Why the daemon has stopped its process, which then exits with a failure status.
@@ -124,6 +126,8 @@ struct Pending {
     response: HttpResponse,
 }
 
+/// The route to the voter in this process.
+pub(crate) const VOTER: &str = "voter";
 /// The storage key for the overlays that gossiperl clients have added.
 const GOSSIPERL_KEY: &str = "gossiperl";
 const DNS_DATAGRAMS: PortId = PortId(1);
@@ -146,13 +150,8 @@ impl fmt::Debug for Gossip {
 
 impl Configure for Gossip {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
-        Self::with_voters(setup, None)
-    }
-}
-
-impl Gossip {
-    /// `voters` is the size of the Raft group, if this process also runs a voter (a Raft member).
-    fn with_voters(setup: &mut Setup<'_>, voters: Option<usize>) -> Result<Self, Mistake> {
+        // The size of the Raft group, if this process also runs a voter (a Raft member).
+        let voters = if setup.has_route(VOTER) { Some(setup.need_attr("voters")?) } else { None };
         let settings = Settings::read(setup, voters.is_some())?;
         if settings.http_ports().count() > HTTP_PORTS_MAX {
             return Err(Mistake::in_attr("http", format!("expected at most {HTTP_PORTS_MAX} addresses")));
@@ -173,6 +172,7 @@ impl Gossip {
             secret: setup.secret(),
             calendar: setup.calendar(),
             has_log: setup.log() != LogKeeper::Nothing,
+            has_voter: voters.is_some(),
             storage: Storage::new(setup.log_keeps_rows()),
             replay: ReplayCheck::new(storage::is_readable),
             failure: None,
@@ -192,34 +192,16 @@ impl Gossip {
 }
 
 impl Agent for Gossip {
-    type Msg = NoMessage;
+    type Msg = Local;
 
-    fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
-        if !self.replay.admits(&input) {
-            return;
-        }
-        match input {
-            Input::Start => self.start(now, out),
-            Input::Timeout => self.timeout(now, out),
-            Input::Stopping if self.settings.leave_on_terminate => self.leave(now, out),
-            Input::Outside(event) => self.network(now, event, out),
-            Input::Computed { token, done } => {
-                let is_own = self.overlays.iter_mut().any(|overlay| overlay.computed(now, token, &done, out));
-                if let Some(bridge) = self.bridge.as_mut().filter(|_| !is_own) {
-                    bridge.computed(now, token, &done);
-                }
+    fn handle(&mut self, now: Time, input: Input<'_, Local>, out: &mut Outbox<Local>) {
+        self.on_input(now, input, out);
+        if self.has_voter {
+            self.quorum.to_voter.drain(..).for_each(|message| out.send(VOTER, message));
+            // The voter would keep the process alive, although nobody can reach it without the daemon.
+            if self.halted().is_some() {
+                out.stop();
             }
-            Input::Restore { rows, first, .. } => self.storage.restore(rows, first),
-            Input::Committed { record, .. } => self.committed(now, record, out),
-            Input::NotCommitted { record, why } => self.not_committed(record, why, out),
-            _ => {}
-        }
-        self.flush(now, out);
-        if let Some(by) = self.overlays.iter_mut().find_map(|overlay| overlay.name_taken.take()) {
-            let name = &self.settings.name;
-            self.failure =
-                Some(format!("the member at {by} already has the name {name:?}: choose another name"));
-            out.stop();
         }
     }
 
@@ -289,9 +271,45 @@ impl Gossip {
     }
 }
 
-/// Startup, shutdown and persistence.
+/// Inputs, startup, shutdown and persistence.
 impl Gossip {
-    fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    fn on_input(&mut self, now: Time, input: Input<'_, Local>, out: &mut Outbox<Local>) {
+        if let Input::Message { message, .. } = input {
+            if self.has_voter {
+                self.quorum.on_local(now, message);
+                self.flush(now, out);
+            }
+            return;
+        }
+        if !self.replay.admits(&input) {
+            return;
+        }
+        match input {
+            Input::Start => self.start(now, out),
+            Input::Timeout => self.timeout(now, out),
+            Input::Stopping if self.settings.leave_on_terminate => self.leave(now, out),
+            Input::Outside(event) => self.network(now, event, out),
+            Input::Computed { token, done } => {
+                let is_own = self.overlays.iter_mut().any(|overlay| overlay.computed(now, token, &done, out));
+                if let Some(bridge) = self.bridge.as_mut().filter(|_| !is_own) {
+                    bridge.computed(now, token, &done);
+                }
+            }
+            Input::Restore { rows, first, .. } => self.storage.restore(rows, first),
+            Input::Committed { record, .. } => self.committed(now, record, out),
+            Input::NotCommitted { record, why } => self.not_committed(record, why, out),
+            _ => {}
+        }
+        self.flush(now, out);
+        if let Some(by) = self.overlays.iter_mut().find_map(|overlay| overlay.name_taken.take()) {
+            let name = &self.settings.name;
+            self.failure =
+                Some(format!("the member at {by} already has the name {name:?}: choose another name"));
+            out.stop();
+        }
+    }
+
+    fn start(&mut self, now: Time, out: &mut Outbox<Local>) {
         for (index, settings) in self.settings.overlays.clone().into_iter().enumerate() {
             if settings.wire == Protocol::Gossiperl {
                 continue;
@@ -335,7 +353,7 @@ impl Gossip {
         }
     }
 
-    fn timeout(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    fn timeout(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.each_overlay(|overlay| overlay.timeout(now, out));
         if let Some(bridge) = &mut self.bridge {
             bridge.timeout(now, out);
@@ -349,7 +367,7 @@ impl Gossip {
     }
 
     /// Runs the follow-up work after an input: flushes outputs, persists changes and wakes blocking queries.
-    fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    fn flush(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.follow_voters(out);
         if let Some(overlay) = self.overlays.first_mut() {
             self.quorum.flush(now, overlay, out);
@@ -365,7 +383,7 @@ impl Gossip {
     }
 
     /// Leaves all clusters gracefully because the daemon is shutting down.
-    fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    fn leave(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.each_overlay(|overlay| overlay.leave(now, out));
         if let Some(bridge) = &mut self.bridge {
             bridge.leave(now);
@@ -376,7 +394,7 @@ impl Gossip {
     }
 
     /// Persists the changes that the clusters made without a client request.
-    fn persist_changes(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    fn persist_changes(&mut self, now: Time, out: &mut Outbox<Local>) {
         let mut values = self.bridge.as_mut().map(GossiperlBridge::take_subscribers).unwrap_or_default();
         let (host, mut has_first_peer) = (&self.settings.host, false);
         for overlay in &mut self.overlays {
@@ -394,7 +412,7 @@ impl Gossip {
     }
 
     /// Proposes `values` for persistence. `token` identifies the waiting request, and is 0 if there is none.
-    fn propose(&mut self, token: u64, values: Vec<(String, Option<Bytes>)>, out: &mut Outbox<NoMessage>) {
+    fn propose(&mut self, token: u64, values: Vec<(String, Option<Bytes>)>, out: &mut Outbox<Local>) {
         // A value that is already stored needs no write, unless a change in flight might overwrite it.
         let is_new = |(key, value): &(String, Option<Bytes>)| {
             self.changes_in_flight > 0 || self.storage.get(key) != value.as_ref()
@@ -405,7 +423,7 @@ impl Gossip {
         }
     }
 
-    fn committed(&mut self, now: Time, record: &[u8], out: &mut Outbox<NoMessage>) {
+    fn committed(&mut self, now: Time, record: &[u8], out: &mut Outbox<Local>) {
         let Some(change) = self.storage.apply(record) else { return };
         self.changes_in_flight = self.changes_in_flight.saturating_sub(1);
         match self.waiting.remove(&change.token) {
@@ -417,7 +435,7 @@ impl Gossip {
         }
     }
 
-    fn not_committed(&mut self, record: &[u8], why: &Refusal, out: &mut Outbox<NoMessage>) {
+    fn not_committed(&mut self, record: &[u8], why: &Refusal, out: &mut Outbox<Local>) {
         let token = Change::token_of(record);
         self.changes_in_flight = self.changes_in_flight.saturating_sub(1);
         match token.and_then(|token| self.waiting.remove(&token)) {
@@ -431,7 +449,7 @@ impl Gossip {
         }
     }
 
-    fn execute(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
+    fn execute(&mut self, now: Time, pending: Pending, out: &mut Outbox<Local>) {
         let Pending { exchange, overlay, command, response } = pending;
         let leaves = command == Command::Leave;
         let overlay = &mut self.overlays[overlay];
@@ -445,7 +463,7 @@ impl Gossip {
     }
 
     /// Executes a command. A command whose effect must survive a restart is persisted first.
-    fn command(&mut self, now: Time, pending: Pending, rights: &Rights, out: &mut Outbox<NoMessage>) {
+    fn command(&mut self, now: Time, pending: Pending, rights: &Rights, out: &mut Outbox<Local>) {
         let overlay = &mut self.overlays[pending.overlay];
         if let Err(response) = access::authorize_registration(rights, &overlay.directory, &pending.command) {
             return out.respond(pending.exchange, response);

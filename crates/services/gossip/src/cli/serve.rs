@@ -25,11 +25,11 @@ use self::options::{Advertised, Options, TlsFiles, advertised};
 use self::overlays::{FoundKey, OverlayOptions, Wire, check, find_keys, store_keys};
 use super::services::{print_warnings, read_files};
 use super::tags::tag;
+use crate::daemon::VOTER;
 use crate::daemon::check_overlay_name;
 use crate::daemon::files::Configured;
 use crate::daemon::files::agent::VOTERS_MAX;
 use crate::daemon::model::HostSpec;
-use crate::daemon::quorum::host::{VOTER, VotingDaemon};
 use crate::daemon::quorum::voter::{DAEMON, Voter};
 
 #[derive(Clone, Debug, Default, Args)]
@@ -220,7 +220,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     json["gossip"]["attrs"]["loader"] = json!(loader);
     let mut registry = registry.clone();
     if let Some(voters) = options.voters {
-        registry = registry.with::<VotingDaemon>("gossip").with::<Voter>(VOTER);
+        registry = registry.with::<Voter>(VOTER);
         add_voter(&mut json, voters);
     }
     let registry = &registry;

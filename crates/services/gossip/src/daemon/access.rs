@@ -14,13 +14,14 @@ mod routes;
 
 use std::borrow::Cow;
 
-use ovid_agent::{HttpRequest, HttpResponse, NoMessage, Outbox, PortId};
+use ovid_agent::{HttpRequest, HttpResponse, Outbox, PortId};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::network::Network;
 use self::routes::Audience;
 pub(super) use self::routes::authorize_registration;
 use super::acl::{self, Acl, Enforcement, Level, Resource, Rights, Tokens};
+use super::quorum::packet::Local;
 use super::requests::Addressee;
 use super::{Gossip, HTTP, quorum, refused};
 
@@ -119,7 +120,7 @@ impl Gossip {
     }
 
     /// Puts reloaded restrictions into effect.
-    pub(super) fn restrict(&mut self, restrictions: Restrictions, out: &mut Outbox<NoMessage>) {
+    pub(super) fn restrict(&mut self, restrictions: Restrictions, out: &mut Outbox<Local>) {
         let former = std::mem::replace(&mut self.settings.restrictions, restrictions);
         if former.acl != self.settings.restrictions.acl {
             self.tokens = Tokens::new(self.settings.restrictions.acl.as_ref(), self.settings.token.as_ref());
@@ -130,7 +131,7 @@ impl Gossip {
     }
 
     /// Begins or ends a lockout when the voters' ACLs have changed.
-    pub(super) fn follow_voters(&mut self, out: &mut Outbox<NoMessage>) {
+    pub(super) fn follow_voters(&mut self, out: &mut Outbox<Local>) {
         let lockout = self.lockout();
         if lockout != self.tokens.lockout {
             self.tokens.lockout = lockout;
@@ -150,7 +151,7 @@ impl Gossip {
     }
 
     /// Applies changed tokens to the clients that are waiting. Browsers open their streams again.
-    fn reauthorize(&mut self, out: &mut Outbox<NoMessage>) {
+    fn reauthorize(&mut self, out: &mut Outbox<Local>) {
         self.quorum.reauthorize(&self.tokens, out);
         self.overlays.iter_mut().for_each(|overlay| overlay.page.end_streams(out));
         if let Some(bridge) = &mut self.bridge {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, Outbox};
 use serde_json::json;
 
 use super::acl::Rights;
@@ -13,6 +13,7 @@ use super::consul::path_end;
 use super::events::Scope;
 use super::model::{CheckDefinition, Command, Event, Probe, Service};
 use super::overlay::key_of;
+use super::quorum::packet::Local;
 use super::{Gossip, Pending, refused};
 
 impl Gossip {
@@ -23,7 +24,7 @@ impl Gossip {
         index: usize,
         exchange: Exchange,
         (path, request, rights): (&[&str], &HttpRequest, &Rights),
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         let command = match (&*request.method, path) {
             ("POST", ["register"]) => Some(self.registration_of(request)),

@@ -21,8 +21,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
-    Carries, Done, Exchange, HttpRequest, HttpResponse, NetworkEvent, NetworkRequest, NoMessage, Outbox,
-    PortId,
+    Carries, Done, Exchange, HttpRequest, HttpResponse, NetworkEvent, NetworkRequest, Outbox, PortId,
 };
 
 use self::subscribers::StoredSubscribers;
@@ -34,6 +33,7 @@ use super::gossiperl::settings::seed;
 use super::gossiperl::{Access, Happened, Host, Output, Overlays, Protocol, Saved, Settings, rest};
 use super::handlers::{Handler, Handlers};
 use super::model::{ClientNotification, Command, Event};
+use super::quorum::packet::Local;
 use super::refused;
 
 pub(super) struct GossiperlBridge {
@@ -170,7 +170,7 @@ impl GossiperlBridge {
         self.views.values().filter_map(View::deadline).chain(self.overlays.deadline()).min()
     }
 
-    pub(super) fn timeout(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn timeout(&mut self, now: Time, out: &mut Outbox<Local>) {
         if self.overlays.deadline().is_some_and(|deadline| deadline <= now) {
             self.overlays.timeout(now);
         }
@@ -194,7 +194,7 @@ impl GossiperlBridge {
         &mut self,
         now: Time,
         is_own: impl Fn(&str) -> bool,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) -> Vec<BridgeAction> {
         let mut actions = Vec::new();
         while let Some(output) = self.overlays.next_output() {
@@ -243,7 +243,7 @@ impl GossiperlBridge {
     }
 
     /// Opens the ports of an overlay that uses gossiperl's protocol.
-    fn open(&mut self, now: Time, overlay: &str, settings: &Settings, out: &mut Outbox<NoMessage>) {
+    fn open(&mut self, now: Time, overlay: &str, settings: &Settings, out: &mut Outbox<Local>) {
         let Some(known) = self.overlays.get(overlay) else { return };
         let context = ViewContext {
             unix_ms: self.calendar.unix_ms(now),
@@ -261,7 +261,7 @@ impl GossiperlBridge {
         }
     }
 
-    fn close(&mut self, overlay: &str, out: &mut Outbox<NoMessage>) {
+    fn close(&mut self, overlay: &str, out: &mut Outbox<Local>) {
         self.subscribers.may_have_orphans = true;
         if let Some(mut view) = self.views.remove(overlay) {
             view.end(out);
@@ -317,7 +317,7 @@ impl GossiperlBridge {
         self.views.values_mut().any(|view| view.closed(exchange))
     }
 
-    pub(super) fn end_streams(&mut self, out: &mut Outbox<NoMessage>) {
+    pub(super) fn end_streams(&mut self, out: &mut Outbox<Local>) {
         self.views.values_mut().for_each(|view| view.end(out));
     }
 

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
-use ovid_agent::{NoMessage, Outbox};
+use ovid_agent::Outbox;
 
 use super::Gossip;
 use super::overlay::Overlay;
+use super::quorum::packet::Local;
 use super::settings::OverlaySettings;
 
 /// How many member addresses are persisted for the next start.
@@ -13,7 +14,7 @@ const PERSISTED_MEMBERS_MAX: usize = 8;
 
 impl Gossip {
     /// Persists the addresses of a few members, so that this member can rejoin after a restart.
-    pub(super) fn persist_members(&mut self, out: &mut Outbox<NoMessage>) {
+    pub(super) fn persist_members(&mut self, out: &mut Outbox<Local>) {
         let mut values = Vec::new();
         for OverlaySettings { name, .. } in &self.settings.overlays {
             let former = self.known_members(name);

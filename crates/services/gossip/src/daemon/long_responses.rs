@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpResponse, NoMessage, Outbox};
+use ovid_agent::{Exchange, HttpResponse, Outbox};
 
 use super::consul::indenter::Indenter;
 use super::consul::listing::Listing;
 use super::quorum::Sieve;
+use super::quorum::packet::Local;
 
 #[derive(Default)]
 pub(super) struct LongResponses {
@@ -43,7 +44,7 @@ impl LongResponses {
         (!self.queue.is_empty()).then_some(self.next_at)
     }
 
-    pub(super) fn advance(&mut self, out: &mut Outbox<NoMessage>) {
+    pub(super) fn advance(&mut self, out: &mut Outbox<Local>) {
         let Some(mut long) = self.queue.pop_front() else { return };
         if let Some(body) = &mut long.body {
             let is_done = match body {

@@ -22,7 +22,7 @@ use log::{error, info};
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{Conn, Done, Exchange, NetworkRequest, NoMessage, Outbox, PortId};
+use ovid_agent::{Conn, Done, Exchange, NetworkRequest, Outbox, PortId};
 use serde_json::{Value, json};
 
 pub(super) use self::keys::{KeyGeneration, key_of};
@@ -40,6 +40,7 @@ use super::model::{ClientNotification, Command, Member, Problem, Service};
 use super::page::Page;
 use super::problems;
 use super::quorum::Advert;
+use super::quorum::packet::Local;
 use super::settings::{OverlaySettings, Settings};
 use super::streams::Streams;
 
@@ -219,7 +220,7 @@ impl Overlay {
     }
 
     /// Opens the ports and publishes this member's keys.
-    pub(super) fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn start(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.open_ports(out);
         self.publish_keys(now);
         self.flush(now, out);
@@ -268,7 +269,7 @@ impl Overlay {
     }
 
     /// Sends a datagram from this cluster's port.
-    pub(super) fn send_datagram(&self, to: SocketAddr, bytes: Bytes, out: &mut Outbox<NoMessage>) {
+    pub(super) fn send_datagram(&self, to: SocketAddr, bytes: Bytes, out: &mut Outbox<Local>) {
         out.outside(NetworkRequest::Datagram { port: self.ports.datagrams(), to, bytes });
     }
 
@@ -293,7 +294,7 @@ impl Overlay {
     }
 
     /// Leaves the cluster because the daemon is shutting down.
-    pub(super) fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn leave(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.cluster.leave(now);
         self.flush(now, out);
     }
@@ -315,13 +316,7 @@ impl Overlay {
 
     /// Handles the result of a command or HTTP request. Returns `false` if it was not started by this
     /// cluster's checks or event handlers.
-    pub(super) fn computed(
-        &mut self,
-        now: Time,
-        token: u64,
-        done: &Done,
-        out: &mut Outbox<NoMessage>,
-    ) -> bool {
+    pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done, out: &mut Outbox<Local>) -> bool {
         let is_own =
             self.handlers.computed(now, token, done.clone()) || self.checks.computed(now, token, done);
         if is_own {
@@ -343,7 +338,7 @@ impl Overlay {
         parts.into_iter().flatten().min()
     }
 
-    pub(super) fn timeout(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn timeout(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.cluster.timeout(now);
         self.checks.timeout(now);
         self.handlers.timeout(now);
@@ -366,7 +361,7 @@ impl Overlay {
     }
 
     /// Routes the components' outputs until none are left, then sends the queued packets.
-    pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<Local>) {
         loop {
             let mut is_quiet = true;
             while let Some(event) = self.cluster.next_event() {
@@ -405,7 +400,7 @@ impl Overlay {
 
 /// Membership events.
 impl Overlay {
-    fn on_cluster_event(&mut self, now: Time, event: ClusterEvent, out: &mut Outbox<NoMessage>) {
+    fn on_cluster_event(&mut self, now: Time, event: ClusterEvent, out: &mut Outbox<Local>) {
         match event {
             ClusterEvent::Member(id) => self.member_changed(now, id),
             ClusterEvent::Forgotten { name, .. } => {
@@ -493,7 +488,7 @@ impl Overlay {
         }
     }
 
-    fn on_check_output(&mut self, now: Time, output: CheckOutput, out: &mut Outbox<NoMessage>) {
+    fn on_check_output(&mut self, now: Time, output: CheckOutput, out: &mut Outbox<Local>) {
         match output {
             CheckOutput::Work { token, work } => out.compute(token, work),
             CheckOutput::Network(request) => out.outside(request),

@@ -36,7 +36,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpRequest, HttpResponse, NetworkRequest, NoMessage, Outbox, web};
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, NetworkRequest, Outbox, web};
 use serde::Serialize;
 
 use self::log::{Activity, Entry, Log};
@@ -44,6 +44,7 @@ use self::members::{Change, MemberRecord, MemberView, NoChange};
 use super::acl::{Resource, Rights};
 use super::directory::Directory;
 use super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
+use super::quorum::packet::Local;
 
 /// The web page of one cluster.
 #[derive(Debug)]
@@ -303,7 +304,7 @@ impl Page {
         std::mem::take(&mut self.streams).into_keys().collect()
     }
 
-    pub(super) fn end_streams(&mut self, out: &mut Outbox<NoMessage>) {
+    pub(super) fn end_streams(&mut self, out: &mut Outbox<Local>) {
         for to in self.take_streams() {
             out.outside(NetworkRequest::HttpBody { to, bytes: Bytes::new(), last: true });
         }

@@ -16,7 +16,6 @@
 mod api;
 mod group;
 mod health;
-pub(crate) mod host;
 mod links;
 mod node_updates;
 pub(crate) mod packet;
@@ -35,7 +34,7 @@ use ovid_agent::health::Report;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpRequest, NetworkEvent, NoMessage, Outbox, Port, Wire as _};
+use ovid_agent::{Exchange, HttpRequest, NetworkEvent, Outbox, Port, Wire as _};
 use ovid_service::client::{Client, Event, Timing};
 use ovid_service::message::{self, Message, Needs, Response};
 
@@ -201,7 +200,7 @@ impl Quorum {
     }
 
     /// Does everything that is due. The daemon calls this after each input.
-    pub(super) fn flush(&mut self, now: Time, overlay: &mut Overlay, out: &mut Outbox<NoMessage>) {
+    pub(super) fn flush(&mut self, now: Time, overlay: &mut Overlay, out: &mut Outbox<Local>) {
         loop {
             while let Some(event) = self.links.events.pop_front() {
                 self.on_link_event(now, event);
@@ -393,7 +392,7 @@ impl Quorum {
         caller: Caller,
         response: &Response,
         overlay: &Overlay,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         let reply = Reply::of(response);
         if let Some(reply) = &reply {

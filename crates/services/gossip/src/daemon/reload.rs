@@ -15,12 +15,13 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::printable;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Conn, Exchange, Framing, HttpResponse, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, Stream,
+    Conn, Exchange, Framing, HttpResponse, NetworkEvent, NetworkRequest, Opening, Outbox, Stream,
 };
 use serde::{Deserialize, Serialize};
 
 use super::model::HostSpec;
 use super::overlay::Overlay;
+use super::quorum::packet::Local;
 use super::registrations::Registered;
 use super::{Gossip, Restrictions, refused};
 
@@ -63,7 +64,7 @@ const TOKEN: u64 = 1;
 const NO_LOADER: &str = "this daemon cannot read its configuration files again: restart it instead";
 
 impl Gossip {
-    pub(super) fn connect_to_loader(&mut self, out: &mut Outbox<NoMessage>) {
+    pub(super) fn connect_to_loader(&mut self, out: &mut Outbox<Local>) {
         let Some(loader) = &self.settings.loader else { return };
         let stream = Stream { framing: Framing::Lines { line_bytes_max: LOADED_BYTES_MAX }, tls: false };
         out.outside(NetworkRequest::Connect { token: TOKEN, to: loader.at, stream });
@@ -71,7 +72,7 @@ impl Gossip {
     }
 
     /// Starts a reload. The client gets its response when the reload is complete.
-    pub(super) fn request_reload(&mut self, exchange: Exchange, out: &mut Outbox<NoMessage>) {
+    pub(super) fn request_reload(&mut self, exchange: Exchange, out: &mut Outbox<Local>) {
         let reloads = &mut self.reloads;
         if reloads.link == Link::Absent {
             return out.respond(exchange, refused(501, NO_LOADER));
@@ -94,7 +95,7 @@ impl Gossip {
         &mut self,
         now: Time,
         event: &NetworkEvent<'_>,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) -> bool {
         let Some(loader) = &self.settings.loader else { return false };
         let current = self.reloads.link;
@@ -119,14 +120,14 @@ impl Gossip {
         true
     }
 
-    fn loader_lost(&mut self, out: &mut Outbox<NoMessage>) {
+    fn loader_lost(&mut self, out: &mut Outbox<Local>) {
         error!("gossip: {NO_LOADER}");
         for exchange in std::mem::take(&mut self.reloads).waiting.into_values() {
             out.respond(exchange, refused(500, NO_LOADER));
         }
     }
 
-    fn loaded(&mut self, now: Time, loaded: Loaded, out: &mut Outbox<NoMessage>) {
+    fn loaded(&mut self, now: Time, loaded: Loaded, out: &mut Outbox<Local>) {
         let Loaded { request, files, mut warnings } = loaded;
         let result = files.map_err(rejected).and_then(|files| self.reload(now, files, &mut warnings, out));
         let response = match result {
@@ -152,7 +153,7 @@ impl Gossip {
         now: Time,
         (host, restrictions): (HostSpec, Restrictions),
         warnings: &mut Vec<String>,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) -> Result<(), String> {
         let wanted = |overlay: &Overlay| {
             let wanted = Registered::of(&self.storage, overlay.name(), &host, self.settings.remote_scripts);
@@ -180,6 +181,6 @@ fn rejected(why: String) -> String {
     format!("the reload failed, and the previous configuration stays in effect: {why}")
 }
 
-fn send_line(conn: Conn, line: &impl std::fmt::Display, out: &mut Outbox<NoMessage>) {
+fn send_line(conn: Conn, line: &impl std::fmt::Display, out: &mut Outbox<Local>) {
     out.outside(NetworkRequest::Frames { conn, bytes: format!("{line}\n").into() });
 }

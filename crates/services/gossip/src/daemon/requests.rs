@@ -10,8 +10,7 @@ use log::{error, info};
 use ovid_agent::text::metrics::{CONTENT_TYPE, Page};
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Conn, Exchange, HttpRequest, HttpResponse, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox,
-    PortId,
+    Conn, Exchange, HttpRequest, HttpResponse, NetworkEvent, NetworkRequest, Opening, Outbox, PortId,
 };
 use ovid_service::consul_kv::check_tenant;
 
@@ -19,12 +18,13 @@ use super::acl::Rights;
 use super::bridge::GossiperlBridge;
 use super::consul::indenter::Indenter;
 use super::consul::listing::Listing;
-use super::consul::{self, Local, Outcome};
+use super::consul::{self, Outcome};
 use super::directory::Directory;
 use super::dns::{self, Questions, Transport};
 use super::long_responses::{Body, LongResponse};
 use super::model::Command;
 use super::overlay::Overlay;
+use super::quorum::packet::Local;
 use super::settings::Settings;
 use super::{DNS_DATAGRAMS, DNS_STREAMS, Gossip, HTTP, Pending, overlay, page, prometheus, quorum, refused};
 
@@ -42,7 +42,7 @@ pub(super) enum Addressee {
 }
 
 impl Gossip {
-    pub(super) fn network(&mut self, now: Time, event: NetworkEvent<'_>, out: &mut Outbox<NoMessage>) {
+    pub(super) fn network(&mut self, now: Time, event: NetworkEvent<'_>, out: &mut Outbox<Local>) {
         if self.loader_event(now, &event, out)
             || self.overlays.first_mut().is_some_and(|first| self.quorum.network(&event, first))
         {
@@ -113,7 +113,7 @@ impl Gossip {
         directories(&self.settings, &self.overlays, self.bridge.as_ref())
     }
 
-    fn answer_stream(&mut self, conn: Conn, bytes: &[u8], out: &mut Outbox<NoMessage>) {
+    fn answer_stream(&mut self, conn: Conn, bytes: &[u8], out: &mut Outbox<Local>) {
         let Some(questions) = self.dns_connections.get_mut(&conn) else { return };
         for question in questions.read(bytes) {
             if let Some(answer) = self.answer_dns(&question, Transport::Tcp) {
@@ -128,7 +128,7 @@ impl Gossip {
         port: PortId,
         exchange: Exchange,
         request: &HttpRequest,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         if let Err(response) = self.settings.restrictions.screen(request) {
             return out.respond(exchange, response);
@@ -153,7 +153,7 @@ impl Gossip {
         now: Time,
         exchange: Exchange,
         (path, request, rights): (&[&str], &HttpRequest, &Rights),
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         if let Err(response) = check_tenant(request) {
             return out.respond(exchange, response);
@@ -214,7 +214,7 @@ impl Gossip {
     }
 
     /// Computes one response, and sends it to all clients that wait for it.
-    pub(super) fn answer_read(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn answer_read(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.long_responses.advance(out);
         if self.long_responses.is_full() || self.quorum.has_incomplete_nodes() {
             return;
@@ -252,7 +252,11 @@ impl Gossip {
             _ => {
                 let dns = self.settings.dns.map(|at| (at, &*self.settings.domain));
                 let has_acls = self.tokens.are_checked();
-                consul::read(&directory, Local { dns, cluster: Some(&overlay.cluster), has_acls }, request)
+                consul::read(
+                    &directory,
+                    consul::Local { dns, cluster: Some(&overlay.cluster), has_acls },
+                    request,
+                )
             }
         }
     }
@@ -285,7 +289,7 @@ impl Gossip {
         overlay: &str,
         exchange: Exchange,
         request: &HttpRequest,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         let Some(bridge) = &mut self.bridge else { return };
         match bridge.request(now, overlay, exchange, request) {

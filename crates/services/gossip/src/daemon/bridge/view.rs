@@ -11,7 +11,7 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
-use ovid_agent::{Done, Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
+use ovid_agent::{Done, Exchange, HttpRequest, HttpResponse, Outbox};
 use serde_json::{Value, json};
 
 use super::super::api::command_of;
@@ -25,6 +25,7 @@ use super::super::handlers::{HandlerOutput, Handlers, MemberChange};
 use super::super::model::{Event, Member, MemberState, Problem, ProblemKind};
 use super::super::page::Page;
 use super::super::{problems, prometheus, refused};
+use crate::daemon::quorum::packet::Local;
 
 #[derive(Debug)]
 pub(super) struct View {
@@ -231,7 +232,7 @@ impl View {
         &mut self,
         now: Time,
         overlay: Option<&gossiperl::Overlay>,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         if let Some(overlay) = overlay.filter(|_| self.refreshed_at + REFRESH_PERIOD <= now) {
             self.refresh(now, overlay);
@@ -242,7 +243,7 @@ impl View {
     }
 
     /// Executes the event handlers' pending outputs, and answers the blocking queries that are due.
-    pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<Local>) {
         while let Some(output) = self.handlers.next_output() {
             // gossiperl overlays have no queries, so handlers never output a response.
             if let HandlerOutput::Work { token, work } = output {
@@ -255,7 +256,7 @@ impl View {
     }
 
     /// Closes the browsers' event streams.
-    pub(super) fn end(&mut self, out: &mut Outbox<NoMessage>) {
+    pub(super) fn end(&mut self, out: &mut Outbox<Local>) {
         self.page.end_streams(out);
     }
 }

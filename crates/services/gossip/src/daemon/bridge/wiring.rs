@@ -1,11 +1,12 @@
 //! Starts the gossiperl bridge, and applies its actions to the daemon's clusters and storage.
 
+use ovid_agent::Outbox;
 use ovid_agent::time::Time;
-use ovid_agent::{NoMessage, Outbox};
 
 use super::{BridgeAction, GossiperlBridge};
 use crate::daemon::gossiperl::{self, Protocol};
 use crate::daemon::model::Command;
+use crate::daemon::quorum::packet::Local;
 use crate::daemon::{GOSSIPERL_KEY, Gossip, report};
 
 impl Gossip {
@@ -32,7 +33,7 @@ impl Gossip {
         self.bridge = Some(bridge);
     }
 
-    pub(in crate::daemon) fn flush_bridge(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(in crate::daemon) fn flush_bridge(&mut self, now: Time, out: &mut Outbox<Local>) {
         let Some(bridge) = &mut self.bridge else { return };
         for overlay in &mut self.overlays {
             for (from, bytes) in std::mem::take(&mut overlay.unopened) {

@@ -5,14 +5,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use bytes::Bytes;
 use log::{error, warn};
 use ovid_agent::time::Time;
-use ovid_agent::{Carries, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, PortId, log_throttle};
+use ovid_agent::{Carries, NetworkEvent, NetworkRequest, Opening, Outbox, PortId, log_throttle};
 
 use super::{Overlay, Ports};
 use crate::daemon::cluster::Cluster;
+use crate::daemon::quorum::packet::Local;
 use crate::daemon::streams::Streams;
 
 impl Overlay {
-    pub(super) fn open_ports(&self, out: &mut Outbox<NoMessage>) {
+    pub(super) fn open_ports(&self, out: &mut Outbox<Local>) {
         let Self { settings, ports, .. } = self;
         let mut listen = |port, at, carries| out.outside(NetworkRequest::Listen { port, at, carries });
         listen(ports.datagrams(), settings.at, Carries::Datagrams);
@@ -41,7 +42,7 @@ impl Overlay {
         &mut self,
         now: Time,
         event: &NetworkEvent<'_>,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) -> bool {
         let is_own = self.membership_event(now, event) || self.checks.network(now, event);
         if is_own {

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpResponse, NetworkRequest, NoMessage, Outbox};
+use ovid_agent::{Exchange, HttpResponse, NetworkRequest, Outbox};
 use serde_json::json;
 
 use super::{Overlay, line};
 use crate::daemon::cluster::MemberId;
 use crate::daemon::events::{Events, Reply, Scope};
+use crate::daemon::quorum::packet::Local;
 
 impl Overlay {
     /// Starts a query and streams each response to the client as a line of JSON.
@@ -19,7 +20,7 @@ impl Overlay {
         exchange: Exchange,
         (name, payload): (&str, Bytes),
         scope: Scope,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) -> Result<(), String> {
         let asked = self.events.ask(now, name, payload, scope, &mut self.cluster);
         let id = asked.map_err(|error| error.to_string())?;
@@ -64,13 +65,7 @@ impl Overlay {
     }
 
     /// Handles a member's reply to one of our queries.
-    pub(super) fn on_answer(
-        &mut self,
-        now: Time,
-        from: MemberId,
-        message: &Bytes,
-        out: &mut Outbox<NoMessage>,
-    ) {
+    pub(super) fn on_answer(&mut self, now: Time, from: MemberId, message: &Bytes, out: &mut Outbox<Local>) {
         let Some((query, reply)) = self.events.answered(now, from, message) else { return };
         let Some(to) = self.own_queries.get(&query).copied() else { return };
         let name = self.cluster.member(from).map(|view| view.record.name.to_string()).unwrap_or_default();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, Outbox};
 use ovid_service::consul_kv::{self, ReadOptions, error, with_index};
 use ovid_service::message::{Needs, Response};
 use serde_json::Value;
@@ -29,6 +29,7 @@ use crate::daemon::consul::indenter::Indenter;
 use crate::daemon::consul::{self, NO_VOTERS, fields::FieldError};
 use crate::daemon::long_responses::{Body, LongResponse};
 use crate::daemon::overlay::Overlay;
+use crate::daemon::quorum::packet::Local;
 
 /// A parsed HTTP request.
 enum Call {
@@ -98,7 +99,7 @@ impl Quorum {
         exchange: Exchange,
         (request, rights): (&HttpRequest, &Rights),
         overlay: &Overlay,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         if self.has_incomplete_nodes() && matches!(request.segments()[..], ["v1", "session", "create"]) {
             self.held.insert(exchange, (request.clone(), rights.clone()));
@@ -219,7 +220,7 @@ impl Quorum {
         now: Time,
         exchange: Exchange,
         reply: Result<Reply, &Response>,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         let Some((then, requester)) = self.pending.remove(&exchange) else { return };
         let (read, is_stale, then) = match (then, reply) {

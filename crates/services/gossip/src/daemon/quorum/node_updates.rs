@@ -8,12 +8,13 @@ use bytes::Bytes;
 use log::warn;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpResponse, NoMessage, Outbox};
+use ovid_agent::{Exchange, HttpResponse, Outbox};
 use ovid_service::Slice;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 
 use super::store::Node;
 use crate::daemon::directory::Directory;
+use crate::daemon::quorum::packet::Local;
 
 #[derive(Default)]
 pub(super) struct NodeUpdates {
@@ -49,7 +50,7 @@ impl NodeUpdates {
     }
 
     /// Acknowledges a write once the directory has all updates so far.
-    pub(super) fn acknowledge(&mut self, client: Exchange, out: &mut Outbox<NoMessage>) {
+    pub(super) fn acknowledge(&mut self, client: Exchange, out: &mut Outbox<Local>) {
         match self.next.as_mut().or(self.current.as_mut()) {
             Some(update) => update.clients.push(client),
             None => out.respond(client, HttpResponse::json(&true)),
@@ -68,7 +69,7 @@ impl NodeUpdates {
         self.slice = Slice::TURN;
     }
 
-    pub(super) fn advance(&mut self, now: Time, directory: &mut Directory, out: &mut Outbox<NoMessage>) {
+    pub(super) fn advance(&mut self, now: Time, directory: &mut Directory, out: &mut Outbox<Local>) {
         while !self.slice.is_spent() {
             let Some(mut update) = self.current.take().or_else(|| self.next.take()) else { break };
             if let Err(error) = update.compare(&self.shown, directory, &mut self.slice) {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// A message on a link. A receiver ignores tags that it does not know.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Packet {
+pub enum Packet {
     /// The first packet in each direction.
     Hello {
         name: String,
@@ -41,7 +41,7 @@ pub(crate) enum Packet {
 
 /// A message between the daemon, which owns the links, and the voter in the same process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Local {
+pub enum Local {
     /// A packet from or for a link. Link 0 is the daemon itself.
     Packet {
         link: u32,

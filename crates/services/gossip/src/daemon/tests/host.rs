@@ -61,7 +61,7 @@ impl Host {
             Self::start_with(self.attrs.clone(), self.now + Duration::from_secs(seconds), self.log.clone());
     }
 
-    fn input(&mut self, input: Input<'_, NoMessage>) {
+    fn input(&mut self, input: Input<'_, Local>) {
         let mut out = Outbox::new(false);
         self.daemon.handle(self.now, input, &mut out);
         for output in out.drain() {

@@ -21,9 +21,9 @@ enum Blocked {
 }
 
 impl Agent for Machine {
-    type Msg = NoMessage;
+    type Msg = Local;
 
-    fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+    fn handle(&mut self, now: Time, input: Input<'_, Local>, out: &mut Outbox<Local>) {
         match (*self.blocked.lock().expect("no panic"), input) {
             (Blocked::Udp, Input::Outside(NetworkEvent::Datagram { .. })) => {}
             (Blocked::Tcp, Input::Outside(NetworkEvent::Opened { conn, by: Opening::Accepted(_), .. })) => {

@@ -1,18 +1,16 @@
 //! One process of `ovid gossip serve` as one agent, so that a daemon and its voter fail together.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 
 use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{Agent, Attrs, Configure, DiskSpace, Input, NoMessage, Outbox, Output, Peer, Port, Setup};
+use ovid_agent::{Agent, Attrs, Configure, DiskSpace, Input, Outbox, Output, Peer, Port, Setup};
 use ovid_sim::world::address_of;
 use serde_json::{Value, json};
 
-use crate::daemon::quorum::host::{VOTER, VotingDaemon};
 use crate::daemon::quorum::packet::{Local, Status};
 use crate::daemon::quorum::voter::{DAEMON, Voter};
-use crate::daemon::{Gossip, Key};
+use crate::daemon::{Gossip, Key, VOTER};
 use crate::sim::{HTTP, PORT};
 
 pub(super) enum Host {
@@ -21,7 +19,7 @@ pub(super) enum Host {
 }
 
 pub(super) struct Candidate {
-    daemon: VotingDaemon,
+    daemon: Gossip,
     voter: Voter,
     /// The messages between the daemon and its voter. The flag is true if the message is for the voter.
     queue: VecDeque<(bool, Local)>,
@@ -88,28 +86,25 @@ impl Host {
     pub(super) fn daemon(&self) -> &Gossip {
         match self {
             Self::Plain(daemon) => daemon,
-            Self::Candidate(candidate) => &candidate.daemon.daemon,
+            Self::Candidate(candidate) => &candidate.daemon,
         }
     }
 }
 
 fn configure<A: Configure>(attrs: Value, calendar: &Calendar, seed: u64) -> A {
+    let routes = if attrs["voters"].is_null() { Vec::new() } else { vec![DAEMON.into(), VOTER.into()] };
     let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
-    let routes = [DAEMON, VOTER].map(str::to_owned);
     A::configure(&mut Setup::new("gossip", &attrs, &routes, seed).with_calendar(calendar.clone()))
         .expect("nothing is missing")
 }
 
 impl Agent for Host {
-    type Msg = NoMessage;
+    type Msg = Local;
 
-    fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+    fn handle(&mut self, now: Time, input: Input<'_, Local>, out: &mut Outbox<Local>) {
         match self {
             Self::Plain(daemon) => daemon.handle(now, input, out),
-            Self::Candidate(candidate) => {
-                let Ok(input) = input.try_map::<Local, Infallible>(|_, message| match message {});
-                candidate.handle(now, input, out);
-            }
+            Self::Candidate(candidate) => candidate.handle(now, input, out),
         }
     }
 
@@ -138,7 +133,7 @@ impl Agent for Host {
 }
 
 impl Candidate {
-    fn handle(&mut self, now: Time, input: Input<'_, Local>, out: &mut Outbox<NoMessage>) {
+    fn handle(&mut self, now: Time, input: Input<'_, Local>, out: &mut Outbox<Local>) {
         match input {
             Input::Start => {
                 self.started_at = now;
@@ -164,7 +159,7 @@ impl Candidate {
         }
     }
 
-    fn pass(&mut self, now: Time, is_for_voter: bool, input: Input<'_, Local>, out: &mut Outbox<NoMessage>) {
+    fn pass(&mut self, now: Time, is_for_voter: bool, input: Input<'_, Local>, out: &mut Outbox<Local>) {
         let mut own = Outbox::new(out.tracing());
         if is_for_voter {
             self.voter.handle(now, input, &mut own);
@@ -174,7 +169,7 @@ impl Candidate {
         for output in own.drain() {
             match output {
                 Output::Send { message, .. } => self.queue.push_back((!is_for_voter, message)),
-                other => out.push(other.map(|_| unreachable!("neither agent posts messages"))),
+                other => out.push(other),
             }
         }
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use ovid_agent::{HttpResponse, NoMessage, Outbox};
+use ovid_agent::{HttpResponse, Outbox};
 use ovid_service::consul_kv::error;
 use serde_json::{Value, json};
 
@@ -14,6 +14,7 @@ use super::{Call, Continuation};
 use crate::daemon::acl::Level::{self, List, Write};
 use crate::daemon::acl::Resource::{Key, Node, Service, Session};
 use crate::daemon::acl::{DENIED, Rights, Tokens, began_without_acls};
+use crate::daemon::quorum::packet::Local;
 use crate::daemon::quorum::store::{self, Command, Op, Query, Read, Registration, Verb};
 use crate::daemon::quorum::{Quorum, Reply};
 
@@ -108,7 +109,7 @@ impl Requester {
 
 impl Quorum {
     /// Applies changed tokens to the blocking queries, and refuses those that are no longer allowed.
-    pub(in crate::daemon) fn reauthorize(&mut self, tokens: &Tokens, out: &mut Outbox<NoMessage>) {
+    pub(in crate::daemon) fn reauthorize(&mut self, tokens: &Tokens, out: &mut Outbox<Local>) {
         let mut refused = Vec::new();
         for (exchange, (then, requester)) in &mut self.pending {
             let Continuation::RespondOrRead { read, .. } = then else { continue };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, Outbox};
 use ovid_service::consul_kv::error;
 use serde_json::{Value, json};
 
@@ -13,6 +13,7 @@ use crate::daemon::consul::{node_id, unknown};
 use crate::daemon::directory::Directory;
 use crate::daemon::quorum::Quorum;
 use crate::daemon::quorum::group::LOCAL;
+use crate::daemon::quorum::packet::Local;
 use crate::daemon::quorum::packet::{Change, Packet, Status, json_of};
 
 pub(in crate::daemon::quorum) struct PendingChange {
@@ -167,7 +168,7 @@ impl Quorum {
     }
 
     /// Responds to the changes that have a result or have timed out, or whose voter has disconnected.
-    pub(in crate::daemon::quorum) fn finish_changes(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(in crate::daemon::quorum) fn finish_changes(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.changes.retain(|_, PendingChange { link, exchange, until, error: result }| {
             let response = match result.take() {
                 Some(why) if why.is_empty() => HttpResponse::empty(200),

@@ -11,7 +11,8 @@ use ovid_agent::{Conn, Secret};
 
 use super::caps::{Cap, Caps};
 use super::page::Page;
-use super::service::{Event, Kind, Request, Rules, Said, Stamp};
+use super::request::Request;
+use super::service::{Event, Kind, Rules, Said, Stamp};
 use super::websocket::WebSocket;
 use crate::wire::{LINE_BYTES_MAX, Reply, TAGS_BYTES_MAX, time_of};
 

@@ -6,7 +6,8 @@ use ovid_agent::Secret;
 use super::caps::Cap;
 use super::client::{Client, Stage};
 use super::limits::{CHANGES_MAX, REALNAME_BYTES_MAX, TARGETS_MAX, TEXT_BYTES_MAX};
-use super::service::{Kind, ModeChange, Moment, Request, Rules, Service, Tags};
+use super::request::Request;
+use super::service::{Kind, ModeChange, Moment, Rules, Service, Tags};
 use crate::wire::{Line, Reply, beginning, unescaped};
 
 impl Client {

@@ -3,7 +3,8 @@
 use super::client::Client;
 use super::limits::HISTORY_MAX;
 use super::page::Page;
-use super::service::{HistoryRequest, Part, Place, Request, Rules, Service};
+use super::request::Request;
+use super::service::{HistoryRequest, Part, Place, Rules, Service};
 use crate::caps::Cap;
 use crate::wire::{Line, Reply, parse_time, time_of};
 

@@ -15,9 +15,10 @@ use ovid_agent::{Conn, PasswordCost, Secret, Work};
 
 use self::accounts::{Account, Check};
 use self::messages::History;
+use super::request::Request;
 use super::service::{
     Accounts, Admission, Channel as ChannelInfo, Entry, Event, Events, Member, Moment, Person, Progress,
-    Request, Rules, Service, Stamp, Topic,
+    Rules, Service, Stamp, Topic,
 };
 use crate::wire::{fold, matches_mask};
 

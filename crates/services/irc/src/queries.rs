@@ -2,7 +2,8 @@
 
 use super::caps::Cap;
 use super::client::Client;
-use super::service::{Channel, Moment, Request, Rules, Service};
+use super::request::Request;
+use super::service::{Channel, Moment, Rules, Service};
 use crate::wire::{Line, matches_mask, time_of};
 
 impl Client {

@@ -11,7 +11,8 @@ use ovid_agent::Secret;
 
 use super::client::{Client, Sasl, Stage};
 use super::limits::{CHANGES_MAX, HISTORY_MAX, MONITORED_MAX, REALNAME_BYTES_MAX, USERNAME_BYTES_MAX};
-use super::service::{Entry, Person, Request, Rules, Service};
+use super::request::Request;
+use super::service::{Entry, Person, Rules, Service};
 use crate::wire::{Line, beginning};
 
 /// The maximum size of one Base64-encoded SASL chunk. `SASL_BYTES_MAX` limits all chunks together.

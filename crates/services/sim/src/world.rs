@@ -47,24 +47,24 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Outbox, Peer, Port, Session};
 
 use self::agent_links::PendingLinkDown;
-pub(crate) use self::contents::Damage;
+pub use self::contents::Damage;
 pub use self::contents::{Contents, RowSnapshot};
 use self::disk::Disk;
 use self::event::{Event, Held};
 use self::flights::Flights;
-pub(crate) use self::happened::{Announcement, Answer, Happened, ReceivedCommand};
-pub(crate) use self::host::CommandOutcome;
-pub(crate) use self::link_state::LinkState;
+pub use self::happened::{Announcement, Answer, Happened, ReceivedCommand};
+pub use self::host::CommandOutcome;
+pub use self::link_state::LinkState;
 use self::links::Links;
 pub use self::outside::address_of;
-pub(crate) use self::outside::{
+pub use self::outside::{
     ConnectionId, HttpOutcome, HttpReply, OUTSIDE, OutsideEvent, RequestId, SentRequest,
 };
 use self::outside::{ExternalNetwork, PipeEnd};
 pub use self::partitions::PartitionId;
 use self::partitions::Partitions;
 use self::recording::Recording;
-pub(crate) use self::settings::Settings;
+pub use self::settings::Settings;
 use self::workers::Workers;
 use crate::queue::Queue;
 use crate::{Delay, Digest, Figures, scramble};

@@ -497,7 +497,7 @@ impl Overlay {
                 self.publish_check(now, &id, check);
             }
             CheckOutput::Command(command) => {
-                report(self.command(now, command.clone()));
+                report(self.execute(now, command.clone()));
                 self.executed.push(command);
             }
         }

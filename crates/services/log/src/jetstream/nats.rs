@@ -5,7 +5,7 @@ pub(super) mod api;
 mod connection;
 mod login;
 mod monitors;
-pub(crate) mod protocol;
+pub mod protocol;
 
 pub(super) use self::connection::{Connection, ConnectionEvent};
 pub use self::login::Login;

@@ -194,8 +194,8 @@ impl Gossip {
         }
         match path {
             ["v1", ..] => match overlay.consul.write(&overlay.directory, request) {
-                Ok((Some(operation), response)) => {
-                    self.command(now, Pending { exchange, overlay: index, operation, response }, rights, out);
+                Ok((Some(command), response)) => {
+                    self.command(now, Pending { exchange, overlay: index, command, response }, rights, out);
                 }
                 Ok((None, response)) | Err(response) => out.respond(exchange, response),
             },

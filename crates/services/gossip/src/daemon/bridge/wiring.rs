@@ -56,7 +56,7 @@ impl Gossip {
                 }
                 BridgeAction::Publish { overlay, event } => {
                     if let Some(index) = named(&overlay) {
-                        report(overlays[index].command(now, Command::Publish { event }));
+                        report(overlays[index].execute(now, Command::Publish { event }));
                         overlays[index].flush(now, out);
                     }
                 }

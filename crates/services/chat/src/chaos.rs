@@ -35,7 +35,7 @@ use crate::proto::{Group, Route, group, route};
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub(crate) struct Report {
     /// The number of shards, if the chat is sharded.
     pub shards: Option<u32>,
     /// The number of injected faults of each kind.
@@ -48,12 +48,16 @@ pub struct Report {
 
 /// Runs a chat under faults. An error means that the run could not be completed. Violations are in the
 /// report.
-pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+pub(crate) fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     run_on(&mut Engine::default(), options, progress)
 }
 
 /// Like [`run`], but both clusters keep their replicated logs on `engine`.
-pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+pub(crate) fn run_on(
+    engine: &mut Engine,
+    options: &Options,
+    progress: &Progress<'_>,
+) -> anyhow::Result<Report> {
     run_with_faults(engine, None, options, progress)
 }
 

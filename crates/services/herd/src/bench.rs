@@ -30,7 +30,7 @@ mod people;
 
 /// The parameters of the benchmark.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     pub nodes: Vec<usize>,
     /// The number of messages that one user sends to the others. `rate` is in messages per second.
     pub messages: usize,
@@ -67,7 +67,7 @@ const GROUPS_PER_JOIN: usize = 40;
 const AUTHORS: usize = 4;
 
 /// Runs all measurements, one after the other.
-pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
     let head = ["", "people", "first message ms", "median ms", "p99 ms", "slowest ms", "idle B/s per node"];
     let facts = json!({
         "nodes": options.nodes, "messages": options.messages, "rate": options.rate, "history": options.history, "groups": options.groups,

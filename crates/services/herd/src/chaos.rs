@@ -42,7 +42,7 @@ use crate::groups::console::Answer;
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub(crate) struct Report {
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// How long the workload ran.
@@ -56,7 +56,7 @@ pub struct Report {
 /// How long followers may take to converge after the last fault. The limit is long because a group's
 /// followers can split into two disconnected sets, and a node may wait up to 375 s before it searches for
 /// followers again.
-pub const SETTLE_LIMIT: Duration = Duration::from_secs(400);
+pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(400);
 /// How long the nodes may take to discover each other at startup. Each node first has to generate a key that
 /// solves the DHT's proof-of-work puzzle, which takes a while.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -69,7 +69,7 @@ const MESSAGE_LOG: &str = "messages.log";
 const PEOPLE_SEED: u64 = 0x4e2d_0001;
 
 /// Runs the workload under faults. An error means that the run produced no result.
-pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+pub(crate) fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     create_folder(&options.folder)?;
     let journal = Arc::new(Journal::create(&options.folder)?);
     let mut members = Members::new(options, &journal, Nodes::new(&options.folder))?;

@@ -21,7 +21,7 @@ use serde_json::json;
 use self::store::{Shape, Store};
 
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// The shard counts to measure. Every shard has three replicas, and all shards use the same three boxes.
     pub shards: Vec<u32>,
     /// The number of clients, each with one request in flight.
@@ -33,7 +33,7 @@ pub struct Options {
     pub data: PathBuf,
 }
 
-pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     let setup = Setup { systems: Vec::new(), servers: vec![3], repeats: options.repeats, ports };
     let described = json!({"clients": options.clients, "seconds": options.duration.as_secs(), "move_mib": options.move_mib});
     let mut report =

@@ -29,7 +29,7 @@ use crate::chaos::recorder::{Findings, Recorder};
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub(crate) struct Report {
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// How long the clients ran, including the time after the last fault.
@@ -39,12 +39,16 @@ pub struct Report {
 }
 
 /// Runs a store under fault injection. An error means that the run was inconclusive.
-pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+pub(crate) fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     run_on(&mut Engine::default(), options, progress)
 }
 
 /// Like [`run`], but the replicated log comes from `engine` (Raft or NATS JetStream).
-pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+pub(crate) fn run_on(
+    engine: &mut Engine,
+    options: &Options,
+    progress: &Progress<'_>,
+) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     if let Some(nats) = engine.start(options)? {
         nats.host_logs(&grid.configuration_path(), "kvs")?;

@@ -7,9 +7,9 @@ use ovid_agent::JsonMessage;
 use serde::{Deserialize, Serialize};
 
 /// The maximum key length, in bytes.
-pub const KEY_BYTES_MAX: usize = 256;
+pub(crate) const KEY_BYTES_MAX: usize = 256;
 /// The maximum value length, in bytes.
-pub const VALUE_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const VALUE_BYTES_MAX: usize = 64 * 1024;
 /// The error for a text `get` of a value that cannot be returned as one line. Only the HTTP client port can
 /// write such values.
 pub(crate) const NOT_TEXT: &str =

@@ -51,15 +51,15 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 use thiserror::Error;
 
-pub use self::message::{BroadcastMessage, CachedMessage, Watermark};
+pub(crate) use self::message::{BroadcastMessage, CachedMessage, Watermark};
 pub(super) use self::message::{decode_ms, encode_ms, list};
-pub use self::options::BroadcastOptions;
+pub(crate) use self::options::BroadcastOptions;
 use self::streams::{Context, Streams};
 use super::{Arrival, Blob, Id, Layer, LayerInput, MessageId, Plumtree, PlumtreeMessage, Reason, Sends};
 
 /// One node's state in the reliable broadcast protocol.
 #[derive(Debug)]
-pub struct Broadcast<I> {
+pub(crate) struct Broadcast<I> {
     options: BroadcastOptions,
     tree: Plumtree<I, Blob>,
     tree_sends: Sends<I, PlumtreeMessage<I, Blob>>,
@@ -133,7 +133,7 @@ type Out<I> = Sends<I, BroadcastMessage<I>>;
 
 impl<I: Id> Broadcast<I> {
     /// Creates the state for node `me`. `incarnation` must increase with each restart.
-    pub fn new(me: I, incarnation: u64, options: BroadcastOptions) -> Self {
+    pub(crate) fn new(me: I, incarnation: u64, options: BroadcastOptions) -> Self {
         Self {
             tree: Plumtree::new(me, incarnation, options.tree.clone()),
             tree_sends: Sends::default(),
@@ -150,7 +150,7 @@ impl<I: Id> Broadcast<I> {
     }
 
     /// Broadcasts `payload` to all other nodes.
-    pub fn broadcast(&mut self, now: Time, payload: Bytes, out: &mut Out<I>) -> Result<(), Refused> {
+    pub(crate) fn broadcast(&mut self, now: Time, payload: Bytes, out: &mut Out<I>) -> Result<(), Refused> {
         let now = now + TIME_OFFSET;
         self.check_length(&payload)?;
         if let Some(id) = self.tree.broadcast(now, Blob(payload), &mut self.tree_sends) {
@@ -162,7 +162,7 @@ impl<I: Id> Broadcast<I> {
     }
 
     /// Sends `payload` to one neighbour.
-    pub fn direct(&mut self, to: I, payload: Bytes, out: &mut Out<I>) -> Result<(), Refused> {
+    pub(crate) fn direct(&mut self, to: I, payload: Bytes, out: &mut Out<I>) -> Result<(), Refused> {
         self.check_length(&payload)?;
         if !self.neighbours().any(|neighbour| neighbour == to) {
             return Err(Refused::NoNeighbour { peer: to.to_string() });
@@ -171,12 +171,12 @@ impl<I: Id> Broadcast<I> {
         Ok(())
     }
 
-    pub fn neighbours(&self) -> impl Iterator<Item = I> {
+    pub(crate) fn neighbours(&self) -> impl Iterator<Item = I> {
         self.tree.neighbours()
     }
 
     /// The tree that carries the broadcasts.
-    pub fn tree(&self) -> &Plumtree<I, Blob> {
+    pub(crate) fn tree(&self) -> &Plumtree<I, Blob> {
         &self.tree
     }
 

@@ -23,7 +23,7 @@ use super::{Id, Layer, LayerInput, MessageId, Payload, Sends};
 
 /// One node's state in the flooding protocol.
 #[derive(Debug)]
-pub struct Flood<I, P> {
+pub(crate) struct Flood<I, P> {
     me: I,
     incarnation: u64,
     seq: u64,
@@ -36,7 +36,7 @@ pub struct Flood<I, P> {
 
 /// Message counters for [`Flood`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FloodCounts {
+pub(crate) struct FloodCounts {
     /// Messages sent, counted once for each neighbour.
     pub sent: u64,
     /// Messages received for the first time.
@@ -47,7 +47,7 @@ pub struct FloodCounts {
 
 /// A flooded message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FloodMessage<I, P> {
+pub(crate) struct FloodMessage<I, P> {
     pub id: MessageId<I>,
     /// How many times the message has been forwarded since it left its source.
     pub round: u16,
@@ -57,7 +57,7 @@ pub struct FloodMessage<I, P> {
 impl<I: Id, P: Payload> Flood<I, P> {
     /// Creates the state for node `me`, which detects duplicates from up to `sources_max` sources.
     /// `incarnation` must increase with each restart.
-    pub fn new(me: I, incarnation: u64, sources_max: usize) -> Self {
+    pub(crate) fn new(me: I, incarnation: u64, sources_max: usize) -> Self {
         Self {
             me,
             incarnation,
@@ -71,7 +71,7 @@ impl<I: Id, P: Payload> Flood<I, P> {
     }
 
     /// Broadcasts `payload` to all other nodes.
-    pub fn broadcast(&mut self, payload: &P, out: &mut Sends<I, FloodMessage<I, P>>) -> MessageId<I> {
+    pub(crate) fn broadcast(&mut self, payload: &P, out: &mut Sends<I, FloodMessage<I, P>>) -> MessageId<I> {
         self.seq += 1;
         let id = MessageId { source: self.me, incarnation: self.incarnation, seq: self.seq };
         self.seen.insert(&id);
@@ -84,7 +84,7 @@ impl<I: Id, P: Payload> Flood<I, P> {
         self.last
     }
 
-    pub fn counts(&self) -> FloodCounts {
+    pub(crate) fn counts(&self) -> FloodCounts {
         self.counts
     }
 

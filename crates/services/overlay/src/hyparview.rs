@@ -70,7 +70,7 @@ use super::{Control, Dialect, Id, Options};
 /// An action for the host (the code that drives this state machine) to perform. Effects must be applied in
 /// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect<I> {
+pub(crate) enum Effect<I> {
     /// Open a link, without retrying. The host reports the result with [`HyParView::link_up`] or
     /// [`HyParView::link_down`].
     Link(I),

@@ -78,7 +78,7 @@ impl<I, M> Sends<I, M> {
 
 /// A layer that does nothing, for running the membership protocol on its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NoLayer;
+pub(crate) struct NoLayer;
 
 impl<I: Id> Layer<I> for NoLayer {
     type Msg = NoMessage;

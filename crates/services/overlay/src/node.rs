@@ -9,7 +9,7 @@ use ovid_agent::{Agent, Dest, Epoch, Input, Outbox, Peer, Port, Why, Wire};
 use super::{Control, Effect, HyParView, Id, Layer, LayerInput, Message, Options, Sends};
 
 /// The network operations that a node needs. They behave like the [`Outbox`] methods of the same names.
-pub trait Net<I, M> {
+pub(crate) trait Net<I, M> {
     /// Opens a link.
     fn link(&mut self, peer: I);
     /// Closes a link.
@@ -24,12 +24,12 @@ pub trait Net<I, M> {
 
 /// The port for one-shot messages, which are sent without a link. Messages over links arrive on
 /// [`Port::ANSWERS`].
-pub const ONE_SHOT_PORT: Port = Port(1);
+pub(crate) const ONE_SHOT_PORT: Port = Port(1);
 
 /// A node of an overlay.
 #[derive(Debug)]
 #[repr(C)]
-pub struct Node<I, L: Layer<I>>
+pub(crate) struct Node<I, L: Layer<I>>
 where
     I: Id,
 {
@@ -40,26 +40,26 @@ where
 
 impl<I: Id, L: Layer<I>> Node<I, L> {
     /// Creates node `me`. `seed` seeds its random number generator.
-    pub fn new(me: I, options: impl Into<Arc<Options>>, seed: u64, layer: L) -> Self {
+    pub(crate) fn new(me: I, options: impl Into<Arc<Options>>, seed: u64, layer: L) -> Self {
         Self { membership: HyParView::new(me, options, seed), layer, sends: Sends::default() }
     }
 
-    pub fn membership(&self) -> &HyParView<I> {
+    pub(crate) fn membership(&self) -> &HyParView<I> {
         &self.membership
     }
 
-    pub fn layer(&self) -> &L {
+    pub(crate) fn layer(&self) -> &L {
         &self.layer
     }
 
     /// Starts the node.
-    pub fn start(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+    pub(crate) fn start(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
         self.membership.start(now);
         self.apply(now, net);
     }
 
     /// Joins the overlay through `contact`, retrying until it replies.
-    pub fn join(&mut self, now: Time, contact: I, net: &mut impl Net<I, L::Msg>) {
+    pub(crate) fn join(&mut self, now: Time, contact: I, net: &mut impl Net<I, L::Msg>) {
         self.membership.join(now, contact);
         self.apply(now, net);
     }
@@ -67,30 +67,37 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     /// Removes `peer`, which is known to have stopped, from the passive view (the candidates for new
     /// neighbours). If `contact` is true, also removes it from the contacts. The peer returns to the passive
     /// view if another node mentions it again.
-    pub fn forget(&mut self, peer: I, contact: bool) {
+    pub(crate) fn forget(&mut self, peer: I, contact: bool) {
         self.membership.forget(peer, contact);
     }
 
     /// Leaves the overlay: disconnects from all neighbours, and does nothing until the node joins again.
-    pub fn leave(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+    pub(crate) fn leave(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
         self.membership.leave(now);
         self.apply(now, net);
     }
 
     /// Reports that a link is up ([`Input::LinkUp`]).
-    pub fn link_up(&mut self, now: Time, peer: I, epoch: Epoch, net: &mut impl Net<I, L::Msg>) {
+    pub(crate) fn link_up(&mut self, now: Time, peer: I, epoch: Epoch, net: &mut impl Net<I, L::Msg>) {
         self.membership.link_up(now, peer, epoch);
         self.apply(now, net);
     }
 
     /// Reports that a link went down or could not be opened ([`Input::LinkDown`]).
-    pub fn link_down(&mut self, now: Time, peer: I, epoch: Epoch, why: Why, net: &mut impl Net<I, L::Msg>) {
+    pub(crate) fn link_down(
+        &mut self,
+        now: Time,
+        peer: I,
+        epoch: Epoch,
+        why: Why,
+        net: &mut impl Net<I, L::Msg>,
+    ) {
         self.membership.link_down(now, peer, epoch, why);
         self.apply(now, net);
     }
 
     /// Handles a message received over a link.
-    pub fn received(
+    pub(crate) fn received(
         &mut self,
         now: Time,
         from: I,
@@ -123,7 +130,7 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     }
 
     /// Runs all timers that have expired. Early or repeated calls are harmless.
-    pub fn timeout(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+    pub(crate) fn timeout(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
         if self.membership.deadline().is_some_and(|deadline| deadline <= now) {
             self.membership.timeout(now);
             self.apply(now, net);
@@ -135,7 +142,7 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     }
 
     /// The time at which to call [`Node::timeout`] next.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         match (self.membership.deadline(), self.layer.deadline()) {
             (Some(one), Some(other)) => Some(one.min(other)),
             (one, other) => one.or(other),
@@ -143,12 +150,12 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     }
 
     /// Names and values of the membership's and the layer's counters.
-    pub fn counters(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
         [self.membership.counters(), self.layer.counters()].concat()
     }
 
     /// Calls `act` on the layer, then sends the messages that it queued in [`Sends`].
-    pub fn act<R>(
+    pub(crate) fn act<R>(
         &mut self,
         now: Time,
         net: &mut impl Net<I, L::Msg>,

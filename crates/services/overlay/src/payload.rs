@@ -45,7 +45,7 @@ impl Payload for Blob {
 
 /// An empty payload, for experiments that only measure which nodes a broadcast reaches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Nothing;
+pub(crate) struct Nothing;
 
 impl Wire for Nothing {
     fn encode(&self, _: &mut Vec<u8>) {}

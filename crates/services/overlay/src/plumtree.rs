@@ -54,16 +54,16 @@ use ovid_agent::time::Time;
 
 use self::cache::{Cache, Cached, Limits};
 use self::message::RUNS_MAX;
-pub use self::message::{PlumtreeMessage, Run};
+pub(crate) use self::message::{PlumtreeMessage, Run};
 use self::missing::Missing;
-pub use self::options::PlumtreeOptions;
+pub(crate) use self::options::PlumtreeOptions;
 use super::flood::broadcast_command;
 use super::seen::Seen;
 use super::{Id, Layer, LayerInput, MessageId, Payload, Sends};
 
 /// One node's Plumtree state.
 #[derive(Debug)]
-pub struct Plumtree<I, P> {
+pub(crate) struct Plumtree<I, P> {
     me: I,
     incarnation: u64,
     seq: u64,
@@ -108,7 +108,7 @@ struct Neighbour<I> {
 
 /// Message counters for [`Plumtree`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PlumtreeCounts {
+pub(crate) struct PlumtreeCounts {
     /// `GOSSIP`s sent, counted once for each neighbour.
     pub payloads_sent: u64,
     /// Messages received for the first time.
@@ -129,7 +129,7 @@ pub struct PlumtreeCounts {
 
 /// A received broadcast that is not known to be a duplicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Arrival<I, P> {
+pub(crate) struct Arrival<I, P> {
     pub id: MessageId<I>,
     pub payload: P,
     /// Whether the message is certainly new. If false, the message is outside the duplicate detection window:
@@ -142,7 +142,7 @@ type Out<I, P> = Sends<I, PlumtreeMessage<I, P>>;
 
 impl<I: Id, P: Payload> Plumtree<I, P> {
     /// Creates the state for node `me`. `incarnation` must increase with each restart.
-    pub fn new(me: I, incarnation: u64, options: PlumtreeOptions) -> Self {
+    pub(crate) fn new(me: I, incarnation: u64, options: PlumtreeOptions) -> Self {
         let limits =
             Limits { count: options.cache_count, bytes: options.cache_bytes, age: options.cache_age };
         Self {
@@ -166,7 +166,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// Broadcasts `payload` to all other nodes. Returns `None` if the payload is too large.
-    pub fn broadcast(&mut self, now: Time, payload: P, out: &mut Out<I, P>) -> Option<MessageId<I>> {
+    pub(crate) fn broadcast(&mut self, now: Time, payload: P, out: &mut Out<I, P>) -> Option<MessageId<I>> {
         if payload.size_bytes() > self.options.payload_bytes_max {
             return None;
         }
@@ -180,7 +180,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// Handles a message from a neighbour, and returns the broadcast if it is new.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         now: Time,
         from: I,
@@ -211,7 +211,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
 
     /// Adds a neighbour, initially as eager. If the link creates a cycle, the next broadcast causes a link in
     /// the cycle to be pruned (Section 3.7).
-    pub fn link_up(&mut self, peer: I) {
+    pub(crate) fn link_up(&mut self, peer: I) {
         if self.position_of(peer).is_none() {
             let [no_graft_before, no_prune_before, kept_until] = [Time::ZERO; 3];
             self.neighbours.push(Neighbour {
@@ -227,13 +227,13 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// Removes a neighbour and forgets its announcements (Algorithm 3, `NeighborDown`).
-    pub fn link_down(&mut self, peer: I) {
+    pub(crate) fn link_down(&mut self, peer: I) {
         self.neighbours.retain(|neighbour| neighbour.peer != peer);
         self.missing.forget(peer);
     }
 
     /// Sends the queued announcements, and requests announced messages that are overdue.
-    pub fn timeout(&mut self, now: Time, out: &mut Out<I, P>) {
+    pub(crate) fn timeout(&mut self, now: Time, out: &mut Out<I, P>) {
         if self.announce_at.is_some_and(|at| at <= now) {
             self.announce(out);
         }
@@ -241,7 +241,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// The time at which to call [`Plumtree::timeout`] next.
-    pub fn next_timeout(&self) -> Option<Time> {
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
         match (self.announce_at, self.missing.deadline()) {
             (Some(one), Some(other)) => Some(one.min(other)),
             (one, other) => one.or(other),
@@ -280,7 +280,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         self.overflow.take()
     }
 
-    pub fn neighbours(&self) -> impl Iterator<Item = I> {
+    pub(crate) fn neighbours(&self) -> impl Iterator<Item = I> {
         self.neighbours.iter().map(|neighbour| neighbour.peer)
     }
 
@@ -290,7 +290,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// The lazy neighbours, which receive only announcements.
-    pub fn lazy(&self) -> impl Iterator<Item = I> {
+    pub(crate) fn lazy(&self) -> impl Iterator<Item = I> {
         self.neighbours.iter().filter(|neighbour| !neighbour.eager).map(|neighbour| neighbour.peer)
     }
 
@@ -299,7 +299,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         self.last
     }
 
-    pub fn counts(&self) -> PlumtreeCounts {
+    pub(crate) fn counts(&self) -> PlumtreeCounts {
         self.counts
     }
 

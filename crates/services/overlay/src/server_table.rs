@@ -43,7 +43,7 @@ use ovid_agent::Why;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 
-pub use self::entry::{ServerEntry, ServerState};
+pub(crate) use self::entry::{ServerEntry, ServerState};
 use super::{Id, Reason};
 
 /// One server's view of which servers are alive.

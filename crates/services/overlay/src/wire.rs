@@ -19,7 +19,7 @@ use ovid_agent::grid::BoxAddress;
 use ovid_agent::{Carries, Framing, Stream, Wire, WireError};
 
 use self::gen_hypar::GenHypar;
-pub use self::gen_hypar::Plain;
+pub(crate) use self::gen_hypar::Plain;
 pub(super) use self::hello::NAME_BYTES_MAX;
 use self::own::Own;
 use super::{Control, Dialect, Message};

@@ -25,14 +25,14 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Audience, Commands, Input, NoMessage, Outbox, log_throttle};
 
 use self::command::{Command, CommandError};
-pub use self::log::{LogFull, MessageLog};
+pub(crate) use self::log::{LogFull, MessageLog};
 
 /// The chat room's commands, for help texts.
-pub const COMMANDS: &str = "get, broadcast <message>";
+pub(crate) const COMMANDS: &str = "get, broadcast <message>";
 
 /// One server's part of the chat room.
 #[derive(Debug)]
-pub struct Chatroom {
+pub(crate) struct Chatroom {
     log: MessageLog,
     /// `msg <own id> `, the prefix of each line to other servers.
     msg_prefix: Vec<u8>,
@@ -77,7 +77,7 @@ impl Agent for Chatroom {
 impl Chatroom {
     /// Creates an empty chat room. Its lines to other servers begin with `msg_prefix`, and its log holds at
     /// most `log_bytes_max` bytes.
-    pub fn new(msg_prefix: Vec<u8>, log_bytes_max: usize) -> Self {
+    pub(crate) fn new(msg_prefix: Vec<u8>, log_bytes_max: usize) -> Self {
         Self::with_log(msg_prefix, MessageLog::new(log_bytes_max))
     }
 
@@ -91,7 +91,7 @@ impl Chatroom {
         Self { log, msg_prefix, refused_broadcasts, dropped_messages, bad_broadcasts }
     }
 
-    pub fn log(&self) -> &MessageLog {
+    pub(crate) fn log(&self) -> &MessageLog {
         &self.log
     }
 

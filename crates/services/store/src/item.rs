@@ -25,7 +25,7 @@ use super::record::RECORD_BYTES_MAX;
 use super::stuffing::{Stuffer, unstuff_into};
 
 /// The maximum size of the hard state that is stored with a log.
-pub const STATE_BYTES_MAX: usize = 2048;
+pub(crate) const STATE_BYTES_MAX: usize = 2048;
 
 /// One item of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

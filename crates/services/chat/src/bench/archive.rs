@@ -23,7 +23,7 @@ use crate::proto::{Route, SearchRequest, route};
 
 /// The options of the benchmark.
 #[derive(Debug, Clone, Serialize)]
-pub struct Options {
+pub(crate) struct Options {
     /// Messages per second while the lag is measured.
     pub rate: u32,
     /// How long the lag is measured, in seconds.
@@ -34,7 +34,7 @@ pub struct Options {
 
 /// Measures a three-server chat cluster that archives to the database at `url`. Afterwards, deletes the rows
 /// that the run added to the database.
-pub fn run(url: &str, options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(url: &str, options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     let setup = Setup { systems: Vec::new(), servers: vec![SERVERS], repeats: 1, ports };
     let mut report = Report::new("archive", &setup, json!(options), &["figure", "value"]);
     let outcome = Observer::connect(url).and_then(|mut observer| {

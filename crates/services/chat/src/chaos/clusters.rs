@@ -27,7 +27,7 @@ struct AddressPlan {
 
 /// All clusters.
 #[derive(Debug)]
-pub struct Clusters {
+pub(crate) struct Clusters {
     pub servers: Vec<Servers>,
     /// The addresses that clients connect to.
     pub clients_at: Vec<Vec<SocketAddr>>,
@@ -35,7 +35,7 @@ pub struct Clusters {
 
 impl Clusters {
     /// Writes a nodes file (the list of servers) for each cluster. Does not start the servers.
-    pub fn new(options: &Options) -> anyhow::Result<Self> {
+    pub(crate) fn new(options: &Options) -> anyhow::Result<Self> {
         Self::with_shards(options, None)
     }
 
@@ -74,17 +74,17 @@ impl Clusters {
     }
 
     /// Starts all servers.
-    pub fn start_all(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn start_all(&mut self) -> anyhow::Result<()> {
         self.servers.iter_mut().try_for_each(Servers::start_all)
     }
 
     /// Fails if a server has exited unexpectedly.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         self.servers.iter().try_for_each(Servers::check)
     }
 
     /// If a server has exited unexpectedly, adds this fact to `error` as a likely cause.
-    pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+    pub(crate) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         match self.check() {
             Ok(()) => error,
             Err(cause) => error.context(cause),
@@ -194,6 +194,6 @@ impl AddressPlan {
 }
 
 /// Fails if the servers' port range would exceed the highest port number.
-pub fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
+pub(crate) fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
     check_port_range(base_port, 2 * TAGS.len() * servers + TAGS.len())
 }

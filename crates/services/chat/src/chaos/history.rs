@@ -26,7 +26,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::findings::{Counts, Findings, Silence};
+pub(crate) use self::findings::{Counts, Findings, Silence};
 
 use ovid_agent::sorted::SortedMap;
 
@@ -35,13 +35,13 @@ use crate::proto::{ErrorCode, Message, message};
 use crate::service::{ConversationId, Place, Sequence};
 
 /// Identifies a message by its sender's index and its index among that sender's messages.
-pub type MessageId = (usize, usize);
+pub(crate) type MessageId = (usize, usize);
 /// Identifies a client instance, which lasts until the client loses its state.
-pub type InstanceId = usize;
+pub(crate) type InstanceId = usize;
 
 /// The history of all users.
 #[derive(Debug)]
-pub struct History {
+pub(crate) struct History {
     plan: Arc<Plan>,
     /// The messages of each sender.
     sent: Vec<Vec<SentMessage>>,
@@ -111,7 +111,7 @@ struct ReceivedMessages {
 }
 
 impl History {
-    pub fn new(plan: Arc<Plan>) -> Self {
+    pub(crate) fn new(plan: Arc<Plan>) -> Self {
         Self {
             sent: plan.users.iter().map(|_| Vec::new()).collect(),
             plan,
@@ -158,7 +158,13 @@ impl History {
     }
 
     /// Records a send, and returns the id and text of the new message.
-    pub fn send(&mut self, at: Duration, instance: InstanceId, to: To, bytes: usize) -> (MessageId, String) {
+    pub(crate) fn send(
+        &mut self,
+        at: Duration,
+        instance: InstanceId,
+        to: To,
+        bytes: usize,
+    ) -> (MessageId, String) {
         let ClientInstance { user, cluster, .. } = self.instances[instance];
         let id = (user, self.sent[user].len());
         let text = text(id, bytes);
@@ -179,7 +185,7 @@ impl History {
     }
 
     /// Records that a server accepted a message. `place` is `None` if the server did not report it.
-    pub fn accepted(&mut self, at: Duration, id: MessageId, place: Option<Place>) {
+    pub(crate) fn accepted(&mut self, at: Duration, id: MessageId, place: Option<Place>) {
         let SentMessage { cluster, .. } = *self.message(id);
         if let Some(last) = self.accepted_at[cluster].replace(at) {
             let lasts = at.saturating_sub(last);
@@ -202,7 +208,7 @@ impl History {
     }
 
     /// Records that a server rejected a message.
-    pub fn refused(&mut self, at: Duration, id: MessageId, code: ErrorCode, why: &str) {
+    pub(crate) fn refused(&mut self, at: Duration, id: MessageId, code: ErrorCode, why: &str) {
         if self.record_answer(at, id, Outcome::Refused) {
             self.counts.refused += 1;
         }
@@ -216,7 +222,7 @@ impl History {
     }
 
     /// Records that a client logged in to a server.
-    pub fn logged_in(&mut self, at: Duration, instance: InstanceId) {
+    pub(crate) fn logged_in(&mut self, at: Duration, instance: InstanceId) {
         self.counts.log_ins += 1;
         let instance = &mut self.instances[instance];
         instance.read_marks.clear();
@@ -226,13 +232,13 @@ impl History {
     }
 
     /// Records that a client lost its connection.
-    pub fn disconnected(&mut self, at: Duration, instance: InstanceId) {
+    pub(crate) fn disconnected(&mut self, at: Duration, instance: InstanceId) {
         self.instances[instance].disconnected_at = Some(at);
     }
 
     /// Records that a user logged out or moved to the other cluster. The time until their next login does not
     /// count as a reconnect time.
-    pub fn left(&mut self, at: Duration, instance: InstanceId, moves: bool) {
+    pub(crate) fn left(&mut self, at: Duration, instance: InstanceId, moves: bool) {
         let left = &mut self.instances[instance];
         (left.disconnected_at, left.left_at) = (None, at);
         *(if moves { &mut self.counts.moves } else { &mut self.counts.leaves }) += 1;
@@ -240,7 +246,7 @@ impl History {
 
     /// Records that a client delivered a message to its user. The message must be later than every message
     /// that the client has already received in that conversation.
-    pub fn received(&mut self, instance: InstanceId, place: Place, message: &Message) {
+    pub(crate) fn received(&mut self, instance: InstanceId, place: Place, message: &Message) {
         let ClientInstance { user, cluster, .. } = self.instances[instance];
         let name = self.plan.users[user].name.clone();
         let Some(id) = id_of(&message.payload).filter(|id| self.exists(*id)) else {

@@ -4,21 +4,21 @@
 use crate::proto::ErrorCode;
 
 /// The names of the clusters.
-pub const TAGS: [&str; 2] = ["east", "west"];
+pub(crate) const TAGS: [&str; 2] = ["east", "west"];
 /// A name that no user has.
-pub const NOBODY: &str = "nobody";
+pub(crate) const NOBODY: &str = "nobody";
 /// The maximum length of a message, which servers enforce.
-pub const MESSAGE_BYTES_MAX: usize = 65_536;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 65_536;
 
 /// All users and groups, which are identified by their index.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub users: Vec<Person>,
     pub groups: Vec<Room>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Person {
+pub(crate) struct Person {
     /// The user's name, which is the same in all clusters.
     pub name: String,
     /// The clusters in which the user is registered. A user who is registered in both moves back and forth
@@ -29,7 +29,7 @@ pub struct Person {
 }
 
 #[derive(Clone, Debug)]
-pub struct Room {
+pub(crate) struct Room {
     pub name: String,
     pub cluster: usize,
     /// The group's members. The first member creates the group.
@@ -38,7 +38,7 @@ pub struct Room {
 
 /// The receiver of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum To {
+pub(crate) enum To {
     User(usize),
     Group(usize),
     /// A user that does not exist.
@@ -48,7 +48,7 @@ pub enum To {
 impl Plan {
     /// Creates a plan with `users` users. Every fourth user is registered in both clusters. Each cluster has
     /// two groups, and each group leaves out some of the cluster's users.
-    pub fn new(users: usize) -> Self {
+    pub(crate) fn new(users: usize) -> Self {
         let person = |number: usize| {
             let home = if number % 4 == 3 { number / 4 % 2 } else { number % 2 };
             let clusters = if number % 4 == 3 { vec![home, 1 - home] } else { vec![home] };
@@ -78,7 +78,7 @@ impl Plan {
     }
 
     /// The name of a receiver.
-    pub fn name(&self, to: To) -> &str {
+    pub(crate) fn name(&self, to: To) -> &str {
         match to {
             To::User(user) => &self.users[user].name,
             To::Group(group) => &self.groups[group].name,
@@ -88,7 +88,7 @@ impl Plan {
 
     /// The users who must receive a message that user `by` sends to `to`, as a bit set. The sender is not
     /// included.
-    pub fn receivers(&self, by: usize, to: To) -> u64 {
+    pub(crate) fn receivers(&self, by: usize, to: To) -> u64 {
         let all = match to {
             To::User(user) => bit(user),
             To::Group(group) => self.groups[group].members.iter().fold(0, |all, &user| all | bit(user)),
@@ -99,13 +99,13 @@ impl Plan {
 
     /// Whether `to` is a user who is registered only in the other cluster, not in `cluster`. A message to
     /// such a user is accepted only if the other cluster is reachable and confirms that the user exists.
-    pub fn is_elsewhere(&self, cluster: usize, to: To) -> bool {
+    pub(crate) fn is_elsewhere(&self, cluster: usize, to: To) -> bool {
         matches!(to, To::User(user) if !self.users[user].clusters.contains(&cluster))
     }
 
     /// Returns the error that `cluster` must report when user `by` sends a message of `bytes` bytes to `to`,
     /// or `None` if the message is valid.
-    pub fn refusal(&self, by: usize, cluster: usize, to: To, bytes: usize) -> Option<ErrorCode> {
+    pub(crate) fn refusal(&self, by: usize, cluster: usize, to: To, bytes: usize) -> Option<ErrorCode> {
         if bytes > MESSAGE_BYTES_MAX {
             return Some(ErrorCode::TooLong);
         }
@@ -125,7 +125,7 @@ impl Plan {
 }
 
 /// The user's bit in a bit set of users.
-pub const fn bit(user: usize) -> u64 {
+pub(crate) const fn bit(user: usize) -> u64 {
     1 << user
 }
 

@@ -18,7 +18,7 @@ use crate::service::{ConversationId, Place, Sequence};
 
 /// The state that all users share.
 #[derive(Debug)]
-pub struct SharedState {
+pub(crate) struct SharedState {
     history: Mutex<History>,
     phase: AtomicU8,
     /// The number of users who have stopped sending and whose guests have all logged in again. A guest is an
@@ -35,7 +35,7 @@ pub struct SharedState {
 /// The phases of a run, for all users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// Users send, read, log out and log in again.
     Work,
     /// Users only fetch their messages, in all their clusters.
@@ -45,7 +45,7 @@ pub enum Phase {
 }
 
 impl SharedState {
-    pub fn new(plan: Arc<Plan>, servers: Vec<Vec<SocketAddr>>, rate: u32) -> Self {
+    pub(crate) fn new(plan: Arc<Plan>, servers: Vec<Vec<SocketAddr>>, rate: u32) -> Self {
         Self {
             history: Mutex::new(History::new(Arc::clone(&plan))),
             phase: AtomicU8::new(Phase::Work as u8),
@@ -57,16 +57,16 @@ impl SharedState {
         }
     }
 
-    pub fn set(&self, phase: Phase) {
+    pub(crate) fn set(&self, phase: Phase) {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
     /// Whether all users have stopped sending and every message has been delivered.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.fetching.load(Ordering::SeqCst) == self.plan.users.len() && self.history().missing(1).is_empty()
     }
 
-    pub fn history(&self) -> MutexGuard<'_, History> {
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -75,7 +75,7 @@ impl SharedState {
     }
 
     /// The time since the start of the run.
-    pub fn at(&self) -> Duration {
+    pub(crate) fn at(&self) -> Duration {
         self.begun.elapsed()
     }
 
@@ -117,7 +117,7 @@ impl SharedState {
 
 /// A simulated user, running on its own thread.
 #[derive(Debug)]
-pub struct User {
+pub(crate) struct User {
     number: usize,
     shared: Arc<SharedState>,
     rng: Rng,
@@ -145,7 +145,7 @@ struct UserClient {
 
 impl User {
     /// Creates a user who connects to the first of their clusters.
-    pub fn new(number: usize, shared: &Arc<SharedState>, mut rng: Rng) -> Self {
+    pub(crate) fn new(number: usize, shared: &Arc<SharedState>, mut rng: Rng) -> Self {
         let clusters = shared.plan.users[number].clusters.clone();
         let clients = clusters.iter().map(|&cluster| {
             let mut connection = UserClient::begin(number, cluster, shared, &mut rng);
@@ -159,7 +159,7 @@ impl User {
     }
 
     /// Runs the user through all phases.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         let shared = Arc::clone(&self.shared);
         let mut leave_at = Instant::now() + self.rng.duration(Duration::ZERO, VISIT_MAX);
         while shared.is(Phase::Work) {

@@ -44,7 +44,7 @@ use self::sql::{Lease, Reply};
 use super::{CLUSTER_TOKENS_FROM, Effect, Messages, Outcome, ReadRequest, State};
 
 /// Precedes the archive's status, which is the last part of a leader's status line.
-pub const ARCHIVE_STATUS: &str = ", archive ";
+pub(crate) const ARCHIVE_STATUS: &str = ", archive ";
 
 /// Where a chat is archived.
 #[derive(Clone, Debug)]

@@ -43,7 +43,7 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 
 use self::link::Link;
-pub use self::places::MessageLocation;
+pub(crate) use self::places::MessageLocation;
 use self::places::Places;
 pub(crate) use self::responses::error;
 use self::send_queue::SendQueue;
@@ -98,7 +98,7 @@ impl ClientOptions {
 
 /// An output for the client's host to carry out.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ClientOutput {
+pub(crate) enum ClientOutput {
     /// Connect to a server. `dial` identifies the connection from then on.
     Dial { dial: u64, to: SocketAddr },
     /// Send frames. `bytes` includes the length prefixes.

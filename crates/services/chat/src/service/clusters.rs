@@ -62,11 +62,11 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, NetworkEvent, Opening, Outbox, RangeRows};
 
-pub use self::accounts::{AccountAnswer, AccountQuery};
+pub(crate) use self::accounts::{AccountAnswer, AccountQuery};
 use self::known_clusters::KnownClusters;
 use self::publisher::Publisher;
 pub(super) use self::settings::check_tag;
-pub use self::settings::{ClusterSettings, SharedSecret};
+pub(crate) use self::settings::{ClusterSettings, SharedSecret};
 use self::subscriber::Subscriber;
 use super::{
     Command, ConversationId, DISCOVERY_PORT, Discovery, DiscoveryEvent, Origin, Outcome, Place, ServerLoad,
@@ -76,7 +76,7 @@ use crate::proto::{NetworkDiscoveryPacket, Route, Welcome};
 
 /// The result of a proposal.
 #[derive(Clone, Copy, Debug)]
-pub enum ProposalResult<'a> {
+pub(crate) enum ProposalResult<'a> {
     /// The proposal was committed and applied with this outcome.
     Applied(&'a Outcome),
     /// The proposal was not committed, and never will be.
@@ -87,7 +87,7 @@ pub enum ProposalResult<'a> {
 
 /// The part of a chat server that communicates with other clusters.
 #[derive(Debug)]
-pub struct Clusters {
+pub(crate) struct Clusters {
     discovery: Discovery,
     known: KnownClusters,
     subscriber: Subscriber,
@@ -99,7 +99,7 @@ pub struct Clusters {
 }
 
 impl Clusters {
-    pub fn new(settings: ClusterSettings, rng: Rng) -> Self {
+    pub(crate) fn new(settings: ClusterSettings, rng: Rng) -> Self {
         Self {
             discovery: Discovery::new(settings.clone()),
             known: KnownClusters::new(&settings),
@@ -120,14 +120,14 @@ impl Clusters {
 
     /// Sets whether this server is the leader of the replicated log. Only the leader answers discovery
     /// requests.
-    pub fn leads<M>(&mut self, now: Time, leads: bool, out: &mut Outbox<M>) {
+    pub(crate) fn leads<M>(&mut self, now: Time, leads: bool, out: &mut Outbox<M>) {
         self.leads = leads;
         self.discovery.leads(now, leads, out);
     }
 
     /// Handles a network event. Returns `false` if the event is meant for another part of the server.
     /// `servers` lists this cluster's live servers in a stable order.
-    pub fn on_network_event<M>(
+    pub(crate) fn on_network_event<M>(
         &mut self,
         now: Time,
         event: &NetworkEvent<'_>,
@@ -184,7 +184,7 @@ impl Clusters {
     /// `id`, and responds with `welcome`. If the peer is rejected, sends nothing and returns `false`, and the
     /// caller must close the connection.
     #[expect(clippy::too_many_arguments, reason = "the peer, its request, and the answer")]
-    pub fn adopt<M>(
+    pub(crate) fn adopt<M>(
         &mut self,
         now: Time,
         conn: Conn,
@@ -221,17 +221,24 @@ impl Clusters {
     }
 
     /// Called when a user opens their first session on this server.
-    pub fn online<M>(&mut self, now: Time, user: UserId, name: &str, state: &State, out: &mut Outbox<M>) {
+    pub(crate) fn online<M>(
+        &mut self,
+        now: Time,
+        user: UserId,
+        name: &str,
+        state: &State,
+        out: &mut Outbox<M>,
+    ) {
         self.subscriber.online(now, user, name, &self.known, state, out);
     }
 
     /// Called when a user's last session on this server ends.
-    pub fn offline<M>(&mut self, now: Time, user: UserId, state: &State, out: &mut Outbox<M>) {
+    pub(crate) fn offline<M>(&mut self, now: Time, user: UserId, state: &State, out: &mut Outbox<M>) {
         self.subscriber.offline(now, user, state, out);
     }
 
     /// Called when a message was appended to a conversation.
-    pub fn posted<M>(
+    pub(crate) fn posted<M>(
         &mut self,
         conversation: ConversationId,
         message: &Stored,
@@ -243,7 +250,7 @@ impl Clusters {
 
     /// Called when a user has read messages that were fetched from the cluster `from`. `upto` is the last one
     /// read, as numbered in that cluster.
-    pub fn read<M>(&mut self, user: UserId, from: &Origin, upto: Place, out: &mut Outbox<M>) {
+    pub(crate) fn read<M>(&mut self, user: UserId, from: &Origin, upto: Place, out: &mut Outbox<M>) {
         self.subscriber.read(user, from, upto, out);
     }
 
@@ -253,12 +260,12 @@ impl Clusters {
     }
 
     /// Called when a user or a guest was registered.
-    pub fn registered<M>(&mut self, user: UserId, state: &State, out: &mut Outbox<M>) {
+    pub(crate) fn registered<M>(&mut self, user: UserId, state: &State, out: &mut Outbox<M>) {
         self.publisher.registered(user, state, out);
     }
 
     /// Asks other clusters about an account.
-    pub fn ask<M>(&mut self, now: Time, request: AccountQuery, out: &mut Outbox<M>) {
+    pub(crate) fn ask<M>(&mut self, now: Time, request: AccountQuery, out: &mut Outbox<M>) {
         self.subscriber.ask(now, request, &self.known, out);
     }
 
@@ -268,12 +275,12 @@ impl Clusters {
     }
 
     /// Handles a completed barrier whose token is at least [`CLUSTER_TOKENS_FROM`].
-    pub fn barrier<M>(&mut self, token: u64, state: &State, out: &mut Outbox<M>) {
+    pub(crate) fn barrier<M>(&mut self, token: u64, state: &State, out: &mut Outbox<M>) {
         self.publisher.barrier(token, state, out);
     }
 
     /// Handles the result of a range scan whose token is at least [`CLUSTER_TOKENS_FROM`].
-    pub fn on_rows<M>(&mut self, result: &RangeRows, state: &State, out: &mut Outbox<M>) {
+    pub(crate) fn on_rows<M>(&mut self, result: &RangeRows, state: &State, out: &mut Outbox<M>) {
         self.publisher.on_rows(result, state, out);
     }
 
@@ -333,19 +340,19 @@ impl Clusters {
     /// Called when a restore replaces the state, at which point no user is online. Closes outgoing
     /// connections. Incoming ones are only forgotten, because the client-facing part of the server closes
     /// them.
-    pub fn reset<M>(&mut self, out: &mut Outbox<M>) {
+    pub(crate) fn reset<M>(&mut self, out: &mut Outbox<M>) {
         self.subscriber.reset(out);
         self.publisher.reset();
     }
 
     /// The time at which [`Clusters::timeout`] must be called next.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         let announcement = (self.leads && self.known.tags().next().is_some()).then_some(self.announce_at);
         [self.discovery.deadline(), self.subscriber.deadline(), announcement].into_iter().flatten().min()
     }
 
     /// Handles expired timers.
-    pub fn timeout<M>(&mut self, now: Time, state: &State, out: &mut Outbox<M>) {
+    pub(crate) fn timeout<M>(&mut self, now: Time, state: &State, out: &mut Outbox<M>) {
         self.discovery.timeout(now, out);
         if self.forget_at <= now {
             self.forget_at = now + FORGET_INTERVAL;
@@ -355,7 +362,7 @@ impl Clusters {
     }
 
     /// The counters, each with its name.
-    pub fn counters(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = self.discovery.counters();
         counters.push(("clusters_known", self.known.tags().count() as u64));
         counters.extend(self.subscriber.counters());
@@ -366,7 +373,7 @@ impl Clusters {
 
 /// The lowest token that this module uses for range scans and barriers. Other parts of the server use lower
 /// tokens.
-pub const CLUSTER_TOKENS_FROM: u64 = 1 << 63;
+pub(crate) const CLUSTER_TOKENS_FROM: u64 = 1 << 63;
 
 /// The limits on a subscription's messages in flight, by count and by bytes.
 const IN_FLIGHT_MAX: usize = 1024;

@@ -38,7 +38,7 @@ use crate::proto::{NetworkDiscoveryPacket, Route, read_route};
 
 /// A live server of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerLoad {
+pub(crate) struct ServerLoad {
     /// The server's client address, as `host:port`.
     pub client: String,
     pub sessions: u64,
@@ -46,7 +46,7 @@ pub struct ServerLoad {
 
 /// A change in what is known about another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DiscoveryEvent {
+pub(crate) enum DiscoveryEvent {
     /// A server of the cluster `tag` is reachable at this address.
     Here {
         /// The cluster's tag.
@@ -65,7 +65,7 @@ pub enum DiscoveryEvent {
 
 /// The discovery service of one server.
 #[derive(Debug)]
-pub struct Discovery {
+pub(crate) struct Discovery {
     settings: ClusterSettings,
     leads: bool,
     port: PortState,
@@ -104,7 +104,7 @@ struct Counts {
 
 impl Discovery {
     /// Creates the service, which does nothing if `settings` has no discovery address.
-    pub fn new(settings: ClusterSettings) -> Self {
+    pub(crate) fn new(settings: ClusterSettings) -> Self {
         let (rate_limit, counts) = (RateLimit::default(), Counts::default());
         Self {
             settings,
@@ -123,7 +123,7 @@ impl Discovery {
     }
 
     /// Opens the discovery port if this server is the leader of the log, and closes it otherwise.
-    pub fn leads<M>(&mut self, now: Time, leads: bool, out: &mut Outbox<M>) {
+    pub(crate) fn leads<M>(&mut self, now: Time, leads: bool, out: &mut Outbox<M>) {
         self.leads = leads;
         match (leads, self.port) {
             (true, PortState::Closed) => self.open(now, out),
@@ -145,7 +145,7 @@ impl Discovery {
 
     /// Handles a network event, ignoring events for other ports. `servers` lists the live servers in a stable
     /// order. Returns an event if a server of another cluster has appeared or left.
-    pub fn outside<M>(
+    pub(crate) fn outside<M>(
         &mut self,
         now: Time,
         event: &NetworkEvent<'_>,
@@ -176,7 +176,7 @@ impl Discovery {
     }
 
     /// The time at which [`Discovery::timeout`] has to be called next.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         match self.port {
             PortState::Retry(at) => Some(at),
             PortState::Open if !self.settings.ask.is_empty() => Some(self.poll_at),
@@ -184,7 +184,7 @@ impl Discovery {
         }
     }
 
-    pub fn timeout<M>(&mut self, now: Time, out: &mut Outbox<M>) {
+    pub(crate) fn timeout<M>(&mut self, now: Time, out: &mut Outbox<M>) {
         match self.port {
             PortState::Retry(at) if at <= now => self.open(now, out),
             PortState::Open if self.poll_at <= now => {
@@ -201,7 +201,7 @@ impl Discovery {
         }
     }
 
-    pub fn counters(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
         let counts = &self.counts;
         vec![
             ("discovery_answered", counts.answered),
@@ -335,9 +335,9 @@ fn send<M>(to: SocketAddr, bytes: Bytes, out: &mut Outbox<M>) {
 }
 
 /// The id of the discovery port in network requests and events.
-pub const DISCOVERY_PORT: PortId = PortId(2);
+pub(crate) const DISCOVERY_PORT: PortId = PortId(2);
 /// The port on which the class's programs expect responses.
-pub const CLASS_PORT: u16 = 8888;
+pub(crate) const CLASS_PORT: u16 = 8888;
 /// The size limit for incoming datagrams, in bytes. A valid packet is far shorter, even with names of maximum
 /// length.
 const DATAGRAM_BYTES_MAX: usize = 2048;

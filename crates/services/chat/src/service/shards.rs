@@ -35,6 +35,6 @@ mod restore;
 mod router;
 mod wire;
 
-pub use self::front::ShardFront;
-pub use self::member::Member;
-pub use self::wire::ShardMessage;
+pub(crate) use self::front::ShardFront;
+pub(crate) use self::member::Member;
+pub(crate) use self::wire::ShardMessage;

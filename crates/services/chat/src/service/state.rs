@@ -60,19 +60,19 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 pub(super) use self::changes::Changes;
 use self::clients::Clients;
 pub(crate) use self::consent::BLOCKED_MAX;
-pub use self::conversation::Conversation;
+pub(crate) use self::conversation::Conversation;
 pub(super) use self::guests::HASH_UNKNOWN;
-pub use self::guests::Home;
+pub(crate) use self::guests::Home;
 use self::imports::Imports;
-pub use self::imports::Progress;
+pub(crate) use self::imports::Progress;
 pub(crate) use self::keys::MessageKey;
 pub(super) use self::keys::Original;
-pub use self::limits::Limits;
+pub(crate) use self::limits::Limits;
 pub(super) use self::limits::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
-pub use self::outcome::{Effect, GroupChange, Outcome, Refused};
+pub(crate) use self::outcome::{Effect, GroupChange, Outcome, Refused};
 use self::pages::Pages;
-pub use self::reads::{Messages, ReadRequest, ReadResult};
-pub use self::sharding::{MessageNumber, ShardCommand, ShardPost};
+pub(crate) use self::reads::{Messages, ReadRequest, ReadResult};
+pub(crate) use self::sharding::{MessageNumber, ShardCommand, ShardPost};
 pub(super) use self::view::Receipt;
 use super::file_import::SourceKey;
 use super::{ClientInstance, ClusterIdentity, ClusterKey, Command};
@@ -421,7 +421,7 @@ impl std::fmt::Debug for User {
 /// Names are limited to ASCII because Unicode has lookalike letters and several encodings of the same letter.
 /// Unicode's definition of a letter also changes between versions, whereas all servers must agree on which
 /// names are valid.
-pub fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

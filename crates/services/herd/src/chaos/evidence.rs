@@ -12,7 +12,7 @@ use crate::groups::console::MessageLine;
 
 /// A message that a user wrote or tried to write. Its number is its index in [`Evidence::posts`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Post {
+pub(crate) struct Post {
     pub by: usize,
     pub group: usize,
     /// The message that this one replies to, which the author had already seen.
@@ -25,7 +25,7 @@ pub struct Post {
 /// The messages that one browser page of a node's web client showed, in order. The list runs from the opening
 /// of the page until the node stopped or the run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub(crate) struct Page {
     pub member: usize,
     pub opened: Duration,
     pub shown: Vec<(Duration, u64)>,
@@ -33,7 +33,7 @@ pub struct Page {
 
 /// The latest messages of a group, as listed by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listing {
+pub(crate) struct Listing {
     pub member: usize,
     pub group: usize,
     /// The time at which the user requested the list.
@@ -43,7 +43,7 @@ pub struct Listing {
 
 /// All observations of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Evidence {
+pub(crate) struct Evidence {
     pub posts: Vec<Post>,
     pub pages: Vec<Page>,
     pub listings: Vec<Listing>,
@@ -52,7 +52,7 @@ pub struct Evidence {
 impl Evidence {
     /// Formats one line per message, with the time at which each page showed it. This helps to debug a
     /// violation.
-    pub fn messages(&self, groups: &[Group]) -> String {
+    pub(crate) fn messages(&self, groups: &[Group]) -> String {
         let mut pages: SortedMap<u64, String> = SortedMap::new();
         for page in &self.pages {
             for (at, number) in &page.shown {
@@ -76,7 +76,7 @@ impl Evidence {
 
 /// Counts of failed requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Messages whose request got no response. They may or may not have been written.
     pub unknown: u64,
     /// Messages that could not be sent because the node was down or did not know the recipient yet.
@@ -85,17 +85,17 @@ pub struct Counts {
 
 /// Collects the evidence while the workload runs.
 #[derive(Debug, Default)]
-pub struct EvidenceCollector {
+pub(crate) struct EvidenceCollector {
     evidence: Mutex<Evidence>,
     counts: Mutex<Counts>,
 }
 
 impl EvidenceCollector {
-    pub fn evidence(&self) -> MutexGuard<'_, Evidence> {
+    pub(crate) fn evidence(&self) -> MutexGuard<'_, Evidence> {
         self.evidence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn counts(&self) -> MutexGuard<'_, Counts> {
+    pub(crate) fn counts(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -107,7 +107,7 @@ impl EvidenceCollector {
     }
 
     /// Records that a page was opened, and returns its index in [`Evidence::pages`].
-    pub fn add_page(&self, member: usize, opened: Duration) -> usize {
+    pub(crate) fn add_page(&self, member: usize, opened: Duration) -> usize {
         let mut evidence = self.evidence();
         evidence.pages.push(Page { member, opened, shown: Vec::new() });
         evidence.pages.len() - 1
@@ -116,7 +116,7 @@ impl EvidenceCollector {
 
 /// Builds the text of a message from its number and, for a reply, the number of the message that it
 /// `answers`.
-pub fn text_of(number: u64, answers: Option<u64>) -> String {
+pub(crate) fn text_of(number: u64, answers: Option<u64>) -> String {
     match answers {
         Some(answered) => format!("#{number} answers #{answered}"),
         None => format!("#{number}"),
@@ -124,11 +124,11 @@ pub fn text_of(number: u64, answers: Option<u64>) -> String {
 }
 
 /// Parses the number from a message's text. Returns `None` if the workload did not write the message.
-pub fn number_of(text: &str) -> Option<u64> {
+pub(crate) fn number_of(text: &str) -> Option<u64> {
     text.strip_prefix('#')?.split(' ').next()?.parse().ok()
 }
 
 /// Parses the numbers of all messages that the workload wrote.
-pub fn numbers_of(messages: &[MessageLine]) -> Vec<u64> {
+pub(crate) fn numbers_of(messages: &[MessageLine]) -> Vec<u64> {
     messages.iter().filter_map(|message| number_of(&message.text)).collect()
 }

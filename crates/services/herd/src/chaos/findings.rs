@@ -10,7 +10,7 @@ use super::evidence::{Evidence, Listing, Post};
 use super::groups::Group;
 
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// The number of messages that nodes accepted, and how many of them were replies.
     pub accepted: u64,
     pub answers: u64,
@@ -46,7 +46,7 @@ const PARENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Findings {
     /// Checks a run. `last` holds the final message list of each follower of each group.
-    pub fn new(groups: &[Group], evidence: &Evidence, records: &[Record], last: &[Listing]) -> Self {
+    pub(crate) fn new(groups: &[Group], evidence: &Evidence, records: &[Record], last: &[Listing]) -> Self {
         let checked = Checked { groups, evidence, records, last };
         let accepted = evidence.posts.iter().filter(|post| post.accepted.is_some());
         let shown = evidence.pages.iter().flat_map(|page| &page.shown);
@@ -95,7 +95,7 @@ impl Findings {
 }
 
 impl Evidence {
-    pub fn post(&self, number: u64) -> Option<&Post> {
+    pub(crate) fn post(&self, number: u64) -> Option<&Post> {
         self.posts.get(usize::try_from(number).ok()?)
     }
 }

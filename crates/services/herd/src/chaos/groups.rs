@@ -4,7 +4,7 @@ use ovid_testbed::chaos::members::name_of;
 
 /// A chat group. `people` holds the indexes of the nodes whose users follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Group {
+pub(crate) struct Group {
     pub kind: Kind,
     /// The name that all followers use; empty for a direct conversation.
     pub name: &'static str,
@@ -12,7 +12,7 @@ pub struct Group {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Open,
     /// Users join by invitation only. The first user in `people` creates the group.
     Private,
@@ -33,7 +33,7 @@ impl Group {
     }
 
     /// The group's name in reports.
-    pub fn title(&self) -> String {
+    pub(crate) fn title(&self) -> String {
         match (self.kind, &self.people[..]) {
             (Kind::Direct, [one, other]) => format!("{} with {}", name_of(*one), name_of(*other)),
             (Kind::Private, _) => format!("{} (private)", self.name),
@@ -43,7 +43,7 @@ impl Group {
 }
 
 /// The groups of a run. All users follow the first group, so that they all discover each other.
-pub fn groups(members: usize) -> Vec<Group> {
+pub(crate) fn groups(members: usize) -> Vec<Group> {
     let some = |is_in: fn(usize) -> bool| (0..members).filter(|member| is_in(*member)).collect::<Vec<_>>();
     let mut groups = vec![
         Group { kind: Kind::Open, name: "square", people: some(|_| true) },

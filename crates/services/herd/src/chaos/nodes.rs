@@ -28,13 +28,13 @@ use crate::groups::node::CommandError;
 /// The users' keys are kept outside the data directories, so a user's identity survives when the node is
 /// wiped. The other nodes must then restore every message that the user wrote or is allowed to read.
 #[derive(Debug)]
-pub struct Nodes {
+pub(crate) struct Nodes {
     keys: PathBuf,
 }
 
 /// A client for one node. It runs on the node's host and acts for the node's user.
 #[derive(Clone, Debug)]
-pub struct Node {
+pub(crate) struct Node {
     hosts: Arc<Hosts>,
     member: usize,
     /// The user's invitations, by group name.
@@ -58,7 +58,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const STEP: Duration = Duration::from_millis(100);
 
 impl Nodes {
-    pub fn new(folder: &Path) -> Self {
+    pub(crate) fn new(folder: &Path) -> Self {
         Self { keys: folder.to_owned() }
     }
 }
@@ -84,18 +84,22 @@ impl Service for Nodes {
 }
 
 impl Node {
-    pub fn new(hosts: &Arc<Hosts>, member: usize, invitations: &Arc<BTreeMap<&'static str, String>>) -> Self {
+    pub(crate) fn new(
+        hosts: &Arc<Hosts>,
+        member: usize,
+        invitations: &Arc<BTreeMap<&'static str, String>>,
+    ) -> Self {
         Self { hosts: Arc::clone(hosts), member, invitations: Arc::clone(invitations) }
     }
 
     /// Moves the calling thread into the network namespace of the node's host, so that the thread's requests
     /// come from that host.
-    pub fn enter(&self) -> anyhow::Result<()> {
+    pub(crate) fn enter(&self) -> anyhow::Result<()> {
         self.hosts.enter(self.member)
     }
 
     /// Sends a command. If the node rejects it, the error contains the reason.
-    pub fn command(&self, line: &str) -> Result<Answer, HttpError> {
+    pub(crate) fn command(&self, line: &str) -> Result<Answer, HttpError> {
         let body = Bytes::copy_from_slice(line.as_bytes());
         let answer = request(self.hosts.http(self.member), "POST", "/v1/command", body, REQUEST_TIMEOUT);
         let answer = answer.map_err(|error| match error {
@@ -114,7 +118,7 @@ impl Node {
     /// Reads the latest messages of a group. If the node has lost its data and no longer knows the group,
     /// tells it to follow the group again. A direct conversation needs no such command, because the node
     /// restores it by itself.
-    pub fn read(&self, group: &Group, count: usize) -> Result<Vec<MessageLine>, HttpError> {
+    pub(crate) fn read(&self, group: &Group, count: usize) -> Result<Vec<MessageLine>, HttpError> {
         let name = group.name_for(self.member);
         match self.command(&format!("log {name} {count}")) {
             Ok(Answer::Messages(messages)) => Ok(messages),
@@ -132,7 +136,11 @@ impl Node {
 
     /// Subscribes to the node's events, like the web client, and calls `on_message` with the number of each
     /// message until the node stops or the run ends.
-    pub fn watch(&self, is_ending: &AtomicBool, mut on_message: impl FnMut(u64)) -> Result<(), HttpError> {
+    pub(crate) fn watch(
+        &self,
+        is_ending: &AtomicBool,
+        mut on_message: impl FnMut(u64),
+    ) -> Result<(), HttpError> {
         let at = self.hosts.http(self.member);
         let session = request(at, "POST", "/v1/session", Bytes::new(), REQUEST_TIMEOUT)?;
         let session: Session =
@@ -175,7 +183,7 @@ fn is_unknown(why: &str) -> bool {
 
 /// Whether the error is temporary. A node whose data was wiped may reject messages until it has relearned
 /// which users exist and who is a member of each private group.
-pub fn is_for_now(kind: Kind, why: &str) -> bool {
+pub(crate) fn is_for_now(kind: Kind, why: &str) -> bool {
     match kind {
         Kind::Open => false,
         Kind::Private => why == WriteError::Forbidden.to_string(),

@@ -19,13 +19,13 @@ use super::nodes::{Node, is_for_now};
 
 /// The running users.
 #[derive(Debug)]
-pub struct People {
+pub(crate) struct People {
     workers: Workers,
 }
 
 /// The state that all users share.
 #[derive(Clone, Debug)]
-pub struct Surroundings {
+pub(crate) struct Surroundings {
     pub groups: Arc<Vec<Group>>,
     pub journal: Arc<Journal>,
     pub ledger: Arc<EvidenceCollector>,
@@ -45,7 +45,7 @@ const REOPEN_DELAY: Duration = Duration::from_millis(100);
 
 impl People {
     /// Starts one user per node. Each writes `rate` messages per second on average.
-    pub fn start(
+    pub(crate) fn start(
         nodes: Vec<Node>,
         shared: &Surroundings,
         (mut rng, rate): (Rng, u32),
@@ -61,7 +61,7 @@ impl People {
     }
 
     /// Stops all users after their current request.
-    pub fn finish(self) -> anyhow::Result<()> {
+    pub(crate) fn finish(self) -> anyhow::Result<()> {
         self.workers.finish()
     }
 }
@@ -125,7 +125,7 @@ fn post(
 }
 
 /// Writes one more message to each of a user's groups, and returns the errors.
-pub fn write_to_all(node: &Node, member: usize, shared: &Surroundings) -> anyhow::Result<Vec<String>> {
+pub(crate) fn write_to_all(node: &Node, member: usize, shared: &Surroundings) -> anyhow::Result<Vec<String>> {
     node.enter()?;
     let groups = shared.groups.iter().enumerate().filter(|(_, group)| group.people.contains(&member));
     let refusal = |(number, group): (usize, &Group)| {

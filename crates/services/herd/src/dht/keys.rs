@@ -41,7 +41,7 @@ pub struct NodeKey {
 }
 
 /// The number of leading zero bits that the puzzle requires. Finding a key takes 4,096 attempts on average.
-pub const PUZZLE_BITS: u32 = 12;
+pub(crate) const PUZZLE_BITS: u32 = 12;
 
 impl NodeKey {
     /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes about

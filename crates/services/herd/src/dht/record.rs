@@ -29,11 +29,11 @@ pub(super) struct Record {
 encoded! { struct Record { publisher, slot, published_ms, lifetime_s, value, signature } }
 
 /// The maximum size of a value, chosen so that its record fits into a response.
-pub const VALUE_BYTES_MAX: usize = 512;
+pub(crate) const VALUE_BYTES_MAX: usize = 512;
 /// How many values a publisher can have under one key.
-pub const SLOTS: u8 = 8;
+pub(crate) const SLOTS: u8 = 8;
 /// The maximum lifetime of a record.
-pub const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The tolerated clock skew between nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
 

@@ -155,7 +155,7 @@ fn shown(group: &str) -> &str {
 }
 
 /// The default port for node-to-node traffic.
-pub const PORT_DEFAULT: u16 = 7870;
+pub(crate) const PORT_DEFAULT: u16 = 7870;
 
 impl Agent for Herd {
     type Msg = NoMessage;

@@ -21,7 +21,7 @@ pub struct Moment {
 }
 
 #[derive(Debug)]
-pub struct Clock {
+pub(crate) struct Clock {
     calendar: Calendar,
     /// The origin of each neighbour's clock: the Unix time that it showed at this node's `Time::ZERO`.
     others: SortedMap<SocketAddr, i64>,
@@ -37,11 +37,11 @@ const OTHERS_MAX: usize = 31;
 const TOLERANCE_MS: u64 = 30_000;
 
 impl Clock {
-    pub fn new(calendar: Calendar) -> Self {
+    pub(crate) fn new(calendar: Calendar) -> Self {
         Self { calendar, others: SortedMap::new(), corrected: None, own: 0 }
     }
 
-    pub fn at(&self, now: Time) -> Moment {
+    pub(crate) fn at(&self, now: Time) -> Moment {
         let own_ms = self.calendar.unix_ms(now);
         let corrected =
             self.corrected.map(|began| u64::try_from(began.saturating_add(ms_of(now))).unwrap_or(0));
@@ -49,12 +49,12 @@ impl Clock {
     }
 
     /// The uncorrected local clock.
-    pub fn calendar(&self) -> Calendar {
+    pub(crate) fn calendar(&self) -> Calendar {
         self.calendar.clone()
     }
 
     /// Records another node's time. Returns the new correction in milliseconds if it has changed.
-    pub fn compare(&mut self, now: Time, with: SocketAddr, unix_ms: u64) -> Option<i64> {
+    pub(crate) fn compare(&mut self, now: Time, with: SocketAddr, unix_ms: u64) -> Option<i64> {
         if self.was_set() {
             self.others.clear();
             self.own = self.local_start_ms();

@@ -26,7 +26,7 @@ use thiserror::Error;
 use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
 
-pub use self::invitation::{Invitation, InvitationError, NODES_MAX, PREFIX as INVITATION_PREFIX};
+pub(crate) use self::invitation::{Invitation, InvitationError, NODES_MAX, PREFIX as INVITATION_PREFIX};
 use super::message::GroupId;
 use super::person::{BoxKey, Identity, PersonId, to_base32};
 
@@ -85,7 +85,7 @@ pub enum NameError {
 }
 
 /// The maximum length of a base name. With the founder suffix and `#`, the channel name has at most 64 bytes.
-pub const NAME_BYTES_MAX: usize = 50;
+pub(crate) const NAME_BYTES_MAX: usize = 50;
 /// The length of the founder suffix, which encodes 60 bits.
 const FOUNDER_LETTERS: usize = 12;
 

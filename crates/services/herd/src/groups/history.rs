@@ -23,7 +23,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::{POSSIBLE_FROM_MS, Time};
 use thiserror::Error;
 
-pub use self::inventory::{Inventory, Run};
+pub(crate) use self::inventory::{Inventory, Run};
 pub(super) use self::inventory::{covers, runs_of};
 use super::message::{AFTER_MAX, GroupId, Message, MessageId, MessageName, Place, Stream};
 use super::person::PersonId;
@@ -97,7 +97,7 @@ pub enum Refused {
 }
 
 /// How far a message's timestamp may be ahead of the local clock.
-pub const AHEAD_MS_MAX: u64 = 5 * 60_000;
+pub(crate) const AHEAD_MS_MAX: u64 = 5 * 60_000;
 /// How long a message waits for its predecessors.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of tracked heads (shown messages without a successor). A new message lists only some of

@@ -37,9 +37,9 @@ use ovid_agent::codec::{Encoded, Reader, Rest, encoded};
 use ovid_agent::sorted::SortedSet;
 use thiserror::Error;
 
-pub use self::key::KeyId;
+pub(crate) use self::key::KeyId;
 use self::key::{GroupKey, NewKey};
-pub use self::seal::Envelope;
+pub(crate) use self::seal::Envelope;
 use self::seal::{OVERHEAD, Secret};
 use super::group::{Access, GroupRef};
 use super::message::{BODY_BYTES_MAX, Content};
@@ -49,7 +49,7 @@ use super::policy::{GroupPolicy, Mark, Role};
 /// A user's keys for one group. The encoded keyring contains the secret keys, so a file that holds it must be
 /// readable only by the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Keyring {
+pub(crate) struct Keyring {
     group: GroupRef,
     /// In the order in which they were received.
     keys: Vec<GroupKey>,
@@ -57,7 +57,7 @@ pub struct Keyring {
 
 /// The encrypted message bodies that are needed to send one text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sealed {
+pub(crate) struct Sealed {
     /// Bodies that distribute a new key. They must precede `body`.
     pub keys: Vec<Bytes>,
     pub body: Bytes,
@@ -65,7 +65,7 @@ pub struct Sealed {
 
 /// The result of decrypting a message body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Opened {
+pub(crate) enum Opened {
     Content(Content),
     /// The body carried a key that is now in the keyring. It may unlock other messages.
     Learned(KeyId),
@@ -76,7 +76,7 @@ pub enum Opened {
 }
 
 impl Opened {
-    pub fn content(self) -> Option<Content> {
+    pub(crate) fn content(self) -> Option<Content> {
         match self {
             Self::Content(content) => Some(content),
             _ => None,
@@ -128,13 +128,13 @@ impl KeyId {
 }
 
 impl Keyring {
-    pub fn new(group: GroupRef) -> Self {
+    pub(crate) fn new(group: GroupRef) -> Self {
         Self { group, keys: Vec::new() }
     }
 
     /// Builds the message bodies for a text written by `me`. In public groups, the body is the plaintext
     /// content. `fresh` supplies random bytes.
-    pub fn seal(
+    pub(crate) fn seal(
         &mut self,
         me: &Identity,
         policy: &GroupPolicy,
@@ -171,7 +171,7 @@ impl Keyring {
     }
 
     /// Decrypts the body of a message signed by `author`. If the body carries a key, adds it to the keyring.
-    pub fn open(&mut self, me: &Identity, author: PersonId, body: &Bytes) -> Opened {
+    pub(crate) fn open(&mut self, me: &Identity, author: PersonId, body: &Bytes) -> Opened {
         match (Reader::new(body).read_all(), self.group.access()) {
             (Ok(Body::NewKey(sealed)), Access::Private { .. }) => self.learn(me, author, &sealed),
             _ => self.read(author, body),
@@ -179,7 +179,7 @@ impl Keyring {
     }
 
     /// Like [`open`](Self::open), but only for texts: it never adds a key.
-    pub fn read(&self, author: PersonId, body: &Bytes) -> Opened {
+    pub(crate) fn read(&self, author: PersonId, body: &Bytes) -> Opened {
         let content = |text: Option<Vec<u8>>| {
             text.and_then(|text| Content::read(&text).ok()).map_or(Opened::Damaged, Opened::Content)
         };

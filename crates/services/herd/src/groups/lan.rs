@@ -9,10 +9,10 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 
 /// The multicast group, in the site-local scope (RFC 2365, section 6.1).
-pub const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 78, 69), 7869);
+pub(crate) const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 78, 69), 7869);
 
 #[derive(Debug)]
-pub struct Lan {
+pub(crate) struct Lan {
     own: SocketAddr,
     rng: Rng,
     next_at: Time,
@@ -36,16 +36,16 @@ const EARLY: u32 = 3;
 
 impl Lan {
     /// `own` is the address at which other nodes reach this node.
-    pub fn new(own: SocketAddr, rng: Rng, now: Time) -> Self {
+    pub(crate) fn new(own: SocketAddr, rng: Rng, now: Time) -> Self {
         Self { own, rng, next_at: now, said: 0 }
     }
 
-    pub fn deadline(&self) -> Time {
+    pub(crate) fn deadline(&self) -> Time {
         self.next_at
     }
 
     /// Returns the announcement to multicast, if one is due.
-    pub fn timeout(&mut self, now: Time) -> Option<Bytes> {
+    pub(crate) fn timeout(&mut self, now: Time) -> Option<Bytes> {
         if self.next_at > now {
             return None;
         }
@@ -58,7 +58,7 @@ impl Lan {
 
     /// Handles an announcement and returns the address in it. Ignores an address whose IP differs from the
     /// datagram's source IP, such as a loopback address, which would be useless to other machines.
-    pub fn received(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> Option<SocketAddr> {
+    pub(crate) fn received(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> Option<SocketAddr> {
         let announcement: Announcement = Reader::copying(bytes).read_all().ok()?;
         let address = announcement.address;
         if announcement.magic != MAGIC || address == self.own || address.ip() != from.ip() {

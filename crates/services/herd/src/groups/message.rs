@@ -76,11 +76,11 @@ encoded! { struct Content { kind, nick, text } }
 encoded! { enum Kind { 0 => Text, 1 => Notice, 2 => Action } }
 
 /// The maximum number of direct predecessors that a message lists. If there are more, it lists the latest.
-pub const AFTER_MAX: usize = 8;
+pub(crate) const AFTER_MAX: usize = 8;
 /// The maximum length of a text, in bytes.
-pub const TEXT_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const TEXT_BYTES_MAX: usize = 16 * 1024;
 /// The maximum size of a body, which holds a text and a nickname in encrypted form.
-pub const BODY_BYTES_MAX: usize = TEXT_BYTES_MAX + 512;
+pub(crate) const BODY_BYTES_MAX: usize = TEXT_BYTES_MAX + 512;
 
 impl Message {
     /// Creates a message signed by `author`.

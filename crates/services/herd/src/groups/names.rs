@@ -8,7 +8,7 @@ use super::person::PersonId;
 use super::presence::NICK_BYTES_MAX;
 
 #[derive(Debug, Default)]
-pub struct Names {
+pub(crate) struct Names {
     /// The owner of each nickname. The keys are in lower case.
     owners: SortedMap<String, PersonId>,
     /// How many nicknames each user owns.
@@ -28,7 +28,7 @@ const OWNERS_MAX: usize = 100_000;
 const OWNED_MAX: u32 = 8;
 
 /// Whether a nickname is valid. Valid nicknames can be typed in any IRC client.
-pub fn is_nick(text: &str) -> bool {
+pub(crate) fn is_nick(text: &str) -> bool {
     let is_letter = |byte: u8| byte.is_ascii_alphabetic() || b"[]\\`_{|}".contains(&byte);
     text.len() <= NICK_BYTES_MAX
         && text.bytes().next().is_some_and(is_letter)
@@ -38,7 +38,7 @@ pub fn is_nick(text: &str) -> bool {
 impl Names {
     /// Records the nickname that a user had at `time_ms`. The timestamp matters because an old message with a
     /// former nickname may arrive late.
-    pub fn note(&mut self, person: PersonId, nick: &str, time_ms: u64) {
+    pub(crate) fn note(&mut self, person: PersonId, nick: &str, time_ms: u64) {
         let nick = if is_nick(nick) { nick } else { SOMEBODY };
         let folded = nick.to_ascii_lowercase();
         let is_free = || self.owners.len() < OWNERS_MAX && !self.owners.contains_key(&folded);
@@ -57,7 +57,7 @@ impl Names {
     }
 
     /// Restores a nickname's owner after a restart.
-    pub fn restore(&mut self, folded: String, person: PersonId) {
+    pub(crate) fn restore(&mut self, folded: String, person: PersonId) {
         *self.owned.entry(person).or_default() += 1;
         self.owners.insert(folded, person);
     }
@@ -67,7 +67,7 @@ impl Names {
     }
 
     /// A user's display name.
-    pub fn shown(&self, person: PersonId) -> String {
+    pub(crate) fn shown(&self, person: PersonId) -> String {
         let nick = self.nicks.get(&person).map_or(SOMEBODY, |(_, nick)| nick);
         if self.owners.get(&nick.to_ascii_lowercase()) == Some(&person) {
             nick.to_owned()
@@ -96,7 +96,7 @@ impl Names {
     }
 
     /// Looks up a user by display name or public key.
-    pub fn find(&self, text: &str) -> Option<PersonId> {
+    pub(crate) fn find(&self, text: &str) -> Option<PersonId> {
         if let Ok(person) = text.parse() {
             return Some(person);
         }

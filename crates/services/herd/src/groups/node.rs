@@ -36,12 +36,12 @@ use ovid_overlay::{MemberId, Members};
 use thiserror::Error;
 
 pub(super) use self::contacts::Contact;
-pub use self::groups::Group;
-pub use self::invitations::InvitationLimits;
+pub(crate) use self::groups::Group;
+pub(crate) use self::invitations::InvitationLimits;
 pub(super) use self::invitations::Limited;
 use self::relay_users::RelayUsers;
 pub(crate) use self::status::NOT_ADMITTED;
-pub use self::status::{Connection, Delivery, Membership, StatusEvent};
+pub(crate) use self::status::{Connection, Delivery, Membership, StatusEvent};
 use self::writes::{Deferred, News};
 use super::clock::{Clock, Moment};
 use super::follower::{Me, WriteError};
@@ -254,7 +254,7 @@ pub enum CommandError {
 }
 
 /// The maximum number of groups that a node can follow.
-pub const GROUPS_MAX: usize = 10_000;
+pub(crate) const GROUPS_MAX: usize = 10_000;
 /// The ports for DHT datagrams and for multicast.
 const DHT_PORT: PortId = PortId(1);
 const LAN: PortId = PortId(2);

@@ -39,9 +39,9 @@ use ovid_agent::sorted::SortedMap;
 use thiserror::Error;
 
 pub(super) use self::admission::Revocations;
-pub use self::changes::{MEMBERS_MAX, PolicyError};
+pub(crate) use self::changes::{MEMBERS_MAX, PolicyError};
 use self::setting::Register;
-pub use self::setting::{FOR_GOOD, NICK_BYTES_MAX, PolicyChange, Setting, TOPIC_BYTES_MAX, Ticket};
+pub(crate) use self::setting::{FOR_GOOD, NICK_BYTES_MAX, PolicyChange, Setting, TOPIC_BYTES_MAX, Ticket};
 use self::view::View;
 use super::group::{Access, GroupRef};
 use super::message::{GroupId, Place};
@@ -141,7 +141,7 @@ encoded! { struct Mark(mark) }
 encoded! { struct SealedTopic { place, text } }
 
 /// How far a setting's timestamp may be ahead of the local clock.
-pub const AHEAD_MS_MAX: u64 = 5 * 60 * 1000;
+pub(crate) const AHEAD_MS_MAX: u64 = 5 * 60 * 1000;
 /// The maximum number of settings that wait for their author to be authorized.
 const POOL_MAX: usize = 100;
 /// The maximum number of users who can join through one open invitation.

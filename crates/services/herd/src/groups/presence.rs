@@ -58,10 +58,10 @@ pub enum Change {
     Changed(PersonId),
 }
 
-pub const NICK_BYTES_MAX: usize = 32;
+pub(crate) const NICK_BYTES_MAX: usize = 32;
 /// The maximum number of call tokens in a presence.
-pub const CALLS_MAX: usize = 16;
-pub const AWAY_BYTES_MAX: usize = 256;
+pub(crate) const CALLS_MAX: usize = 16;
+pub(crate) const AWAY_BYTES_MAX: usize = 256;
 const PEOPLE_MAX: usize = 10_000;
 const NODES_MAX: usize = 16;
 /// The renewal period in small groups.

@@ -23,7 +23,7 @@ use super::policy::{SealedTopic, Setting};
 use super::relay::{Entry, Item, Slot, Topic};
 
 #[derive(Debug)]
-pub struct Stored {
+pub(crate) struct Stored {
     /// The values from before the restart, until the node takes them.
     former: BTreeMap<String, Bytes>,
     /// The changes since the last call to `take_rows`, or `None` if the log takes no snapshots.
@@ -34,24 +34,24 @@ pub struct Stored {
 }
 
 impl Stored {
-    pub fn new(log_keeps_rows: bool) -> Self {
+    pub(crate) fn new(log_keeps_rows: bool) -> Self {
         let changed = log_keeps_rows.then(SortedMap::new);
         Self { former: BTreeMap::new(), changed, new: Vec::new(), has_started: false }
     }
 
     /// Sets a value, or deletes it if `value` is `None`.
-    pub fn set(&mut self, name: String, value: Option<Bytes>) {
+    pub(crate) fn set(&mut self, name: String, value: Option<Bytes>) {
         self.new.push((name, value));
     }
 
     /// Discards the pending changes. Used when there is no log.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.new.clear();
     }
 
     /// Builds a log record from the pending changes, if there are any. `apply` returns `token` once the
     /// record is durable. Pass 0 if nothing is waiting for the record.
-    pub fn take_record(&mut self, token: u64) -> Option<Vec<u8>> {
+    pub(crate) fn take_record(&mut self, token: u64) -> Option<Vec<u8>> {
         if self.new.is_empty() && token == 0 {
             return None;
         }
@@ -59,7 +59,7 @@ impl Stored {
     }
 
     /// Applies a committed record and returns its token.
-    pub fn apply(&mut self, record: &[u8]) -> Option<u64> {
+    pub(crate) fn apply(&mut self, record: &[u8]) -> Option<u64> {
         let Change { token, values } = Change::read(record)?;
         for (name, value) in values {
             if !self.has_started {
@@ -80,17 +80,17 @@ impl Stored {
     }
 
     /// Loads one chunk of a snapshot.
-    pub fn restore(&mut self, rows: &[Row], is_first: bool) {
+    pub(crate) fn restore(&mut self, rows: &[Row], is_first: bool) {
         values::restore(&mut self.former, rows, is_first);
     }
 
-    pub fn take_rows(&mut self) -> Vec<Row> {
+    pub(crate) fn take_rows(&mut self) -> Vec<Row> {
         let changed = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
         changed.into_iter().map(|(name, value)| Row { key: name.into(), value }).collect()
     }
 
     /// Returns the values that were stored before the restart.
-    pub fn start(&mut self) -> BTreeMap<String, Bytes> {
+    pub(crate) fn start(&mut self) -> BTreeMap<String, Bytes> {
         self.has_started = true;
         std::mem::take(&mut self.former)
     }

@@ -21,7 +21,7 @@ use super::json;
 
 /// The operations that the original Herd's clients and managers need from a node. A manager is a server that
 /// tracks which nodes follow each group.
-pub trait Node {
+pub(crate) trait Node {
     /// Follows a group, and returns whether that succeeded.
     fn follow(&mut self, group: &str) -> bool;
 
@@ -46,22 +46,22 @@ pub trait Node {
 
 /// The control port.
 #[derive(Debug)]
-pub struct Control {
+pub(crate) struct Control {
     clients: Clients,
 }
 
 impl Control {
-    pub const PORT: u16 = 8888;
+    pub(crate) const PORT: u16 = 8888;
 
     /// Creates a control port that listens at `at`. `port` identifies it within the agent, and must not be
     /// used for anything else.
-    pub fn new(port: PortId, at: SocketAddr) -> Self {
+    pub(crate) fn new(port: PortId, at: SocketAddr) -> Self {
         Self { clients: Clients::new(port, at, b"\n\n") }
     }
 
     /// Handles a network event, and returns whether it concerns this port. `seeds` are the addresses of other
     /// followers that managers returned.
-    pub fn network(
+    pub(crate) fn network(
         &mut self,
         now: Time,
         event: &NetworkEvent<'_>,
@@ -81,15 +81,15 @@ impl Control {
         true
     }
 
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         self.clients.timeout(now);
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.clients.deadline()
     }
 
-    pub fn next_request(&mut self) -> Option<NetworkRequest> {
+    pub(crate) fn next_request(&mut self) -> Option<NetworkRequest> {
         self.clients.next_request()
     }
 }

@@ -41,7 +41,7 @@ use crate::dht::{Dht, DhtEvent};
 /// A manager, which serves clients on one port. The embedding agent passes the DHT node to its methods as
 /// `table`.
 #[derive(Debug)]
-pub struct Manager {
+pub(crate) struct Manager {
     clients: Clients,
     /// The address of the DHT port.
     table_at: SocketAddr,
@@ -69,13 +69,13 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Manager {
-    pub const PORT: u16 = 8338;
+    pub(crate) const PORT: u16 = 8338;
     /// The default DHT port.
     pub(crate) const TABLE_PORT: u16 = 8339;
 
     /// Creates a manager. `port` identifies its client port within the agent, and must not be used for
     /// anything else. `has_contacts` says whether the DHT node has bootstrap nodes.
-    pub fn new(
+    pub(crate) fn new(
         now: Time,
         (port, at): (PortId, SocketAddr),
         table_at: SocketAddr,
@@ -95,7 +95,7 @@ impl Manager {
     }
 
     /// Handles a network event, and returns whether it concerns this port.
-    pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, table: &mut Dht) -> bool {
+    pub(crate) fn network(&mut self, now: Time, event: &NetworkEvent<'_>, table: &mut Dht) -> bool {
         match self.clients.network(now, event) {
             ClientEvent::Foreign => return false,
             ClientEvent::Nothing => {}
@@ -218,7 +218,7 @@ impl Manager {
         }
     }
 
-    pub fn timeout(&mut self, now: Time, table: &mut Dht) {
+    pub(crate) fn timeout(&mut self, now: Time, table: &mut Dht) {
         self.clients.timeout(now);
         self.registry.expire(now, table);
         if self.begins_at.is_some_and(|at| at <= now) {
@@ -228,14 +228,14 @@ impl Manager {
         self.answer_done(now, table);
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         let pings = self.pings.values().map(|ping| ping.due);
         let queries = self.queries.values().map(|query| query.due);
         let others = [self.clients.deadline(), self.registry.deadline(), self.begins_at];
         pings.chain(queries).chain(others.into_iter().flatten()).min()
     }
 
-    pub fn next_request(&mut self) -> Option<NetworkRequest> {
+    pub(crate) fn next_request(&mut self) -> Option<NetworkRequest> {
         self.clients.next_request()
     }
 }

@@ -20,7 +20,7 @@ use super::json;
 
 /// A node's periodic registration with its configured managers.
 #[derive(Debug)]
-pub struct Registration {
+pub(crate) struct Registration {
     managers: Vec<SocketAddr>,
     /// The address that the node registers.
     own: String,
@@ -48,28 +48,28 @@ enum Kind {
 }
 
 /// How often a node registers.
-pub const PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 /// The token that identifies connection attempts to managers. The agent must not use it for other
 /// connections.
-pub const TOKEN: u64 = u64::from_be_bytes(*b"herd2012");
+pub(crate) const TOKEN: u64 = u64::from_be_bytes(*b"herd2012");
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const SEEDS_MAX: usize = 1_024;
 
 impl Registration {
     /// `own` is the address at which other followers reach the node, such as `127.0.0.2:14922`.
-    pub fn new(now: Time, managers: Vec<SocketAddr>, own: String, rng: Rng) -> Self {
+    pub(crate) fn new(now: Time, managers: Vec<SocketAddr>, own: String, rng: Rng) -> Self {
         let (round_at, requests) = (now + PERIOD, VecDeque::new());
         Self { managers, own, rng, round_at, request: None, seeds: Vec::new(), requests }
     }
 
     /// The addresses that managers returned, excluding the node's own.
-    pub fn seeds(&self) -> &[String] {
+    pub(crate) fn seeds(&self) -> &[String] {
         &self.seeds
     }
 
     /// Handles a network event, and returns whether it concerns a connection to a manager.
-    pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, node: &mut impl Node) -> bool {
+    pub(crate) fn network(&mut self, now: Time, event: &NetworkEvent<'_>, node: &mut impl Node) -> bool {
         match *event {
             NetworkEvent::Opened { conn, by: Opening::Dialled(TOKEN), .. } => self.opened(now, conn, node),
             NetworkEvent::Unreachable { token: TOKEN, why } => {
@@ -88,7 +88,7 @@ impl Registration {
         self.request.as_ref().is_some_and(|request| request.conn == Some(conn))
     }
 
-    pub fn timeout(&mut self, now: Time, node: &mut impl Node) {
+    pub(crate) fn timeout(&mut self, now: Time, node: &mut impl Node) {
         if let Some(request) = &mut self.request
             && let Some(conn) = request.conn.filter(|_| request.due.is_some_and(|due| due <= now))
         {
@@ -103,14 +103,14 @@ impl Registration {
         }
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         if self.managers.is_empty() {
             return None;
         }
         self.request.as_ref().map_or(Some(self.round_at), |request| request.due)
     }
 
-    pub fn next_request(&mut self) -> Option<NetworkRequest> {
+    pub(crate) fn next_request(&mut self) -> Option<NetworkRequest> {
         self.requests.pop_front()
     }
 

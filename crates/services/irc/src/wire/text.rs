@@ -44,7 +44,7 @@ pub fn beginning(text: &str, bytes_max: usize) -> &str {
 
 /// Splits a text into pieces of at most `bytes_max` bytes. Every line break ends a piece, and a long line is
 /// split at a space or a character boundary. Empty lines are dropped.
-pub fn pieces(text: &str, bytes_max: usize) -> Vec<&str> {
+pub(crate) fn pieces(text: &str, bytes_max: usize) -> Vec<&str> {
     let mut pieces = Vec::new();
     for mut line in text.split(['\r', '\n', '\0']) {
         while line.len() > bytes_max {

@@ -28,13 +28,13 @@ type Record = Arc<dyn Fn(Step) -> bool + Send + Sync>;
 
 /// The threads of all clients.
 #[derive(Debug)]
-pub struct Clients {
+pub(crate) struct Clients {
     workers: Workers,
 }
 
 impl Clients {
     /// Connects and starts all clients. They report their operations to `events`.
-    pub fn start(grid: &Grid, options: &Options, events: &Sender<Event>) -> anyhow::Result<Self> {
+    pub(crate) fn start(grid: &Grid, options: &Options, events: &Sender<Event>) -> anyhow::Result<Self> {
         let events = events.clone();
         let record = move |step| match step {
             Step::Event(event) => events.send(event).is_ok(),
@@ -81,7 +81,7 @@ impl Clients {
     }
 
     /// Stops all clients after a final read of every key.
-    pub fn finish(self) -> anyhow::Result<()> {
+    pub(crate) fn finish(self) -> anyhow::Result<()> {
         self.workers.finish()
     }
 }

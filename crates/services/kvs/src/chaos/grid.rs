@@ -21,7 +21,7 @@ use super::growth::Growth;
 
 /// All boxes of a run.
 #[derive(Debug)]
-pub struct Grid {
+pub(crate) struct Grid {
     folder: PathBuf,
     base_port: u16,
     /// Whether each server has its own network namespace.
@@ -33,7 +33,7 @@ pub struct Grid {
 
 impl Grid {
     /// Writes the configuration without starting any box.
-    pub fn new(options: &Options) -> anyhow::Result<Self> {
+    pub(crate) fn new(options: &Options) -> anyhow::Result<Self> {
         check_ports(options.servers, options.base_port)?;
         let network =
             options.kinds.contains(&FaultKind::Cut).then(|| Network::create(options.servers)).transpose()?;
@@ -79,7 +79,7 @@ impl Grid {
     }
 
     /// Starts all boxes.
-    pub fn start_all(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn start_all(&mut self) -> anyhow::Result<()> {
         self.servers.start_all()?;
         let mut command = Command::new(own_program()?);
         command.args(self.arguments(self.clients_address(), CLIENTS));
@@ -88,18 +88,18 @@ impl Grid {
     }
 
     /// The store's servers.
-    pub fn servers(&mut self) -> &mut Servers {
+    pub(crate) fn servers(&mut self) -> &mut Servers {
         &mut self.servers
     }
 
     /// Fails if a box has exited unexpectedly.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         self.servers.check()?;
         servers::check(self.clients.as_ref(), CLIENTS, &self.folder)
     }
 
     /// If a box has exited unexpectedly, adds the exit to `error` as the likely cause.
-    pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+    pub(crate) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         match self.check() {
             Ok(()) => error,
             Err(cause) => error.context(cause),
@@ -194,7 +194,7 @@ fn server_name(server: usize) -> String {
 }
 
 /// Fails if the boxes would need ports above 65535.
-pub fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
+pub(crate) fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
     let boxes = u16::try_from(servers + 1)?;
     let base_port_max = (u16::MAX - CONTROL_PORT_ABOVE).saturating_sub(boxes - 1);
     ensure!(

@@ -15,7 +15,7 @@ use crate::workload::{Call, CasRegister};
 /// and reports the completion after it has received the response. The order of events in the channel is
 /// therefore consistent with real time.
 #[derive(Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// A client is about to send a command.
     Called { client: usize, key: String, input: RegisterInput, at: Instant },
     /// A client has received the response.
@@ -44,7 +44,7 @@ impl Step {
 
 /// The statistics and violations of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// The number of operations.
     pub operations: u64,
     /// The number of operations with an unknown outcome.
@@ -62,14 +62,14 @@ pub struct Findings {
 
 impl Findings {
     /// Whether every key was checked and no violation was found.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.violations.is_empty() && self.undecided.is_empty()
     }
 }
 
 /// Records events on its own thread.
 #[derive(Debug)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     thread: JoinHandle<Operations>,
 }
 
@@ -85,7 +85,7 @@ struct Operations {
 
 impl Recorder {
     /// Starts a recorder. Also returns the channel on which clients report their events.
-    pub fn open() -> anyhow::Result<(Self, Sender<Event>)> {
+    pub(crate) fn open() -> anyhow::Result<(Self, Sender<Event>)> {
         Self::open_with(Step::Event)
     }
 
@@ -99,7 +99,7 @@ impl Recorder {
     }
 
     /// Waits until all senders are closed, and checks the history.
-    pub fn close(self) -> anyhow::Result<Findings> {
+    pub(crate) fn close(self) -> anyhow::Result<Findings> {
         self.thread
             .join()
             .map(Operations::into_findings)

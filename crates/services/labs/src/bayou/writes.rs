@@ -93,7 +93,7 @@ impl fmt::Display for Version {
 }
 
 /// The last write to each song: the write's stamp, and the URL that it set (`None` for a deletion).
-pub type Songs = BTreeMap<String, (Stamp, Option<String>)>;
+pub(crate) type Songs = BTreeMap<String, (Stamp, Option<String>)>;
 
 /// A summary of a server's write log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

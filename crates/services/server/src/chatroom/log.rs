@@ -19,11 +19,11 @@ const FIRST_CHUNK_BYTES: usize = 16 * 1024;
 /// The log has reached its limit; nothing was appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the message log has reached its limit")]
-pub struct LogFull;
+pub(crate) struct LogFull;
 
 /// An append-only list of messages with a limit in bytes.
 #[derive(Debug)]
-pub struct MessageLog {
+pub(crate) struct MessageLog {
     frozen: VecDeque<FrozenChunk>,
     growing: Chunk,
     /// The first message that begins in the growing chunk.
@@ -56,7 +56,7 @@ struct FirstMessage {
 impl MessageLog {
     /// Creates an empty log that is limited to `bytes_max` bytes. Each message counts one extra byte for its
     /// comma.
-    pub fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             frozen: VecDeque::new(),
             growing: Chunk::new(FIRST_CHUNK_BYTES),
@@ -81,7 +81,7 @@ impl MessageLog {
 
     /// Appends one message. Inlined, because a function call per message would cost 10 % of all instructions.
     #[inline]
-    pub fn append(&mut self, contents: &[u8]) -> Result<(), LogFull> {
+    pub(crate) fn append(&mut self, contents: &[u8]) -> Result<(), LogFull> {
         if self.bytes() + contents.len() + 1 > self.bytes_max {
             self.make_room(contents.len() + 1)?;
         }
@@ -102,7 +102,7 @@ impl MessageLog {
     }
 
     /// All messages joined with commas, as a sequence of buffers.
-    pub fn joined(&self) -> impl Iterator<Item = Bytes> {
+    pub(crate) fn joined(&self) -> impl Iterator<Item = Bytes> {
         let growing = Bytes::copy_from_slice(&self.growing.as_ref()[self.growing_skipped..]);
         let parts = self.frozen.len() + usize::from(!growing.is_empty());
         let tail = (!growing.is_empty()).then_some(growing);
@@ -116,17 +116,17 @@ impl MessageLog {
     }
 
     /// The number of messages in the log.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.appended - self.forgotten
     }
 
     /// The number of messages that were dropped to make room.
-    pub fn forgotten(&self) -> u64 {
+    pub(crate) fn forgotten(&self) -> u64 {
         self.forgotten
     }
 
     /// The bytes in the log, including a comma for each message.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.frozen_bytes + self.growing.used - self.growing_skipped
     }
 

@@ -98,7 +98,7 @@ pub struct ChatNode {
 }
 
 /// Parses and validates a node file. On failure, returns all errors in source order.
-pub fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
+pub(crate) fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
     read_nodes_file(text, format).map(|file| file.nodes)
 }
 

@@ -15,7 +15,7 @@ use super::OVERLAY_ATTR;
 
 /// The overlay that an agent joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OverlayChoice {
+pub(crate) struct OverlayChoice {
     /// The settings with which the agent joins the overlay.
     pub settings: MemberSettings,
     /// The routes that broadcast to all other agents on the overlay, each with its destination port.
@@ -63,7 +63,7 @@ const NAMES: &str = "at, join, routes, name, advertise, tls, message_bytes_max, 
 
 impl OverlayChoice {
     /// The overlay that an agent's attributes select; `None` if there is none.
-    pub fn of(attrs: &Attrs) -> Result<Option<Self>, Mistake> {
+    pub(crate) fn of(attrs: &Attrs) -> Result<Option<Self>, Mistake> {
         let Some(value) = attrs.0.get(OVERLAY_ATTR) else { return Ok(None) };
         let Value::Object(fields) = value else {
             let what =

@@ -29,7 +29,7 @@ use ovid_log::front::SHARDS_MAX;
 use ovid_log::replicated::Goal;
 use serde::{Deserialize, Serialize};
 
-pub use self::changes::{Reported, Shards};
+pub(crate) use self::changes::{Reported, Shards};
 pub(super) use self::expand::expand;
 use self::placement::placement;
 use super::errors::ErrorList;

@@ -26,7 +26,7 @@ use super::Reactor;
 use crate::server::{ConnId, Server};
 
 /// A function that looks up the addresses of a host. It may block.
-pub type LookUp = fn(&str) -> io::Result<Vec<IpAddr>>;
+pub(crate) type LookUp = fn(&str) -> io::Result<Vec<IpAddr>>;
 
 /// The maximum number of concurrent lookups. Each name has at most one.
 const LOOKUPS_MAX: usize = 256;
@@ -35,7 +35,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Resolves a host name with the system resolver. Returns distinct addresses, IPv4 first.
-pub fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
+pub(crate) fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
     let found = (name, 0).to_socket_addrs()?;
     let mut addresses: Vec<IpAddr> = Vec::new();
     for ip in found.map(|address| address.ip().to_canonical()) {

@@ -116,7 +116,7 @@ pub(super) enum LinkEvent {
 
 /// The links of one server.
 #[derive(Debug)]
-pub struct LinkManager {
+pub(crate) struct LinkManager {
     settings: LinkSettings,
     ping: Bytes,
     links: SortedMap<ConnId, Link>,
@@ -134,7 +134,7 @@ pub struct LinkManager {
 
 impl LinkManager {
     /// Creates a link manager that starts dialling at `now`.
-    pub fn new(settings: LinkSettings, now: Time) -> Self {
+    pub(crate) fn new(settings: LinkSettings, now: Time) -> Self {
         let roster = &settings.roster;
         let mut dialler = Dialler::new(roster.len());
         for peer in roster.others().filter(|peer| roster.dials(*peer)) {
@@ -155,7 +155,7 @@ impl LinkManager {
     }
 
     /// Reports a connection accepted on the link port. Returns its id.
-    pub fn accepted(&mut self, now: Time, out: &mut Outputs) -> ConnId {
+    pub(crate) fn accepted(&mut self, now: Time, out: &mut Outputs) -> ConnId {
         let conn = out.new_conn();
         self.evict_oldest_unidentified(out);
         self.links.insert(conn, Link::new(Direction::Accepted, self.reader(), now));
@@ -165,7 +165,7 @@ impl LinkManager {
     }
 
     /// Reports a successful dial.
-    pub fn connected(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
+    pub(crate) fn connected(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.last_received = now;
         link.stage = Stage::Unidentified { received: Vec::new() };
@@ -176,7 +176,7 @@ impl LinkManager {
     /// Reports received bytes. Returns `true` if the caller must now process them with
     /// [`LinkManager::lend_reader`].
     #[must_use]
-    pub fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time, out: &mut Outputs) -> bool {
+    pub(crate) fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time, out: &mut Outputs) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         link.last_received = now;
         match link.stage {
@@ -208,7 +208,7 @@ impl LinkManager {
 
     /// Reports that a closing connection has been drained. A connection is drained when a newer one replaces
     /// it, when it is redundant, or when its queue is full.
-    pub fn drained(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
+    pub(crate) fn drained(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
         let Some(link) = self.links.get(&conn) else { return };
         let (why, text) = link.closing.unwrap_or((Why::Closed, "replaced by a newer connection"));
         out.act(Action::Close(conn));
@@ -216,7 +216,7 @@ impl LinkManager {
     }
 
     /// Reports that a connection was closed by the peer, broke, or could not be established.
-    pub fn closed(&mut self, conn: ConnId, why: Why, text: &str, now: Time) {
+    pub(crate) fn closed(&mut self, conn: ConnId, why: Why, text: &str, now: Time) {
         let Some(link) = self.links.remove(&conn) else { return };
         let peer = match (link.peer(), link.direction) {
             (Some(peer), _) | (None, Direction::Dialled(peer)) => peer,
@@ -296,7 +296,7 @@ impl LinkManager {
     }
 
     /// Handles everything that is due at `now`: heartbeats, suspicion, dials and expired deadlines.
-    pub fn timeout(&mut self, now: Time, out: &mut Outputs) {
+    pub(crate) fn timeout(&mut self, now: Time, out: &mut Outputs) {
         self.discount_own_stall(now);
         if self.heartbeat.tick_due(now) {
             self.send_pings(out);
@@ -319,7 +319,7 @@ impl LinkManager {
     }
 
     /// The latest time at which `timeout` must be called.
-    pub fn deadline(&self) -> Time {
+    pub(crate) fn deadline(&self) -> Time {
         let soonest_deadline = self.deadlines.first().map(|(at, _)| *at);
         [self.dialler.next(), soonest_deadline]
             .into_iter()
@@ -328,17 +328,17 @@ impl LinkManager {
     }
 
     /// The send queue of `conn`.
-    pub fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
+    pub(crate) fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
         self.links.get(&conn).map(|link| &link.queue)
     }
 
     /// Whether `conn` is one of the links.
-    pub fn holds(&self, conn: ConnId) -> bool {
+    pub(crate) fn holds(&self, conn: ConnId) -> bool {
         self.links.contains_key(&conn)
     }
 
     /// The state of `peer` and, if it has a link, how long it has been silent.
-    pub fn peer_state(&self, peer: ServerId, now: Time) -> (PeerState, Option<Duration>) {
+    pub(crate) fn peer_state(&self, peer: ServerId, now: Time) -> (PeerState, Option<Duration>) {
         let slot = &self.peers[peer.index()];
         match slot.link.and_then(|conn| self.links.get(&conn)) {
             None => (PeerState::Absent, None),
@@ -350,12 +350,12 @@ impl LinkManager {
     }
 
     /// The total number of bytes queued for other servers.
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.links.values().map(|link| link.queue.bytes()).sum()
     }
 
     /// How many links were dropped because their queue was full.
-    pub fn links_dropped(&self) -> u64 {
+    pub(crate) fn links_dropped(&self) -> u64 {
         self.links_dropped
     }
 
@@ -365,7 +365,7 @@ impl LinkManager {
     }
 
     /// The members of the grid.
-    pub fn roster(&self) -> &Roster {
+    pub(crate) fn roster(&self) -> &Roster {
         &self.settings.roster
     }
 }

@@ -114,7 +114,7 @@ pub enum Action {
 
 /// FIFO queues of the pending actions and of the connections that have new data to send.
 #[derive(Debug, Default)]
-pub struct Outputs {
+pub(crate) struct Outputs {
     actions: VecDeque<Action>,
     touched: VecDeque<ConnId>,
     touched_outside: VecDeque<ConnId>,
@@ -133,12 +133,12 @@ impl Outputs {
         ListenerId(self.new_conn().0)
     }
 
-    pub fn act(&mut self, action: Action) {
+    pub(crate) fn act(&mut self, action: Action) {
         self.actions.push_back(action);
     }
 
     /// Notes that `conn` has new data to send.
-    pub fn touch(&mut self, conn: ConnId) {
+    pub(crate) fn touch(&mut self, conn: ConnId) {
         if self.touched.back() != Some(&conn) {
             self.touched.push_back(conn);
         }
@@ -151,22 +151,22 @@ impl Outputs {
     }
 
     /// The next agent-owned connection to flush.
-    pub fn next_touched_outside(&mut self) -> Option<ConnId> {
+    pub(crate) fn next_touched_outside(&mut self) -> Option<ConnId> {
         self.touched_outside.pop_front()
     }
 
     /// The number of agent-owned connections to flush.
-    pub fn touched_outside(&self) -> usize {
+    pub(crate) fn touched_outside(&self) -> usize {
         self.touched_outside.len()
     }
 
     /// The next action.
-    pub fn next_action(&mut self) -> Option<Action> {
+    pub(crate) fn next_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
     /// The next connection to flush.
-    pub fn next_touched(&mut self) -> Option<ConnId> {
+    pub(crate) fn next_touched(&mut self) -> Option<ConnId> {
         self.touched.pop_front()
     }
 }

@@ -12,7 +12,7 @@ use super::{bare, naive};
 
 /// The baselines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Only the hot path: nonblocking links, batching and an in-memory log.
     Bare,
     /// One thread per connection and one write per message.
@@ -24,7 +24,7 @@ pub enum Kind {
 }
 
 /// Runs a baseline until its process is killed.
-pub fn run(kind: Kind, node: &Node) -> anyhow::Result<()> {
+pub(crate) fn run(kind: Kind, node: &Node) -> anyhow::Result<()> {
     match kind {
         Kind::Bare => bare::run(node),
         Kind::Naive => naive::run(node),

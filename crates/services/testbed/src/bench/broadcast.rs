@@ -37,7 +37,7 @@ const HEADROOM_MIN: f64 = 2.0;
 
 /// The benchmark's options.
 #[derive(Debug, Clone, Serialize)]
-pub struct Options {
+pub(crate) struct Options {
     /// The message sizes to measure.
     pub bytes: Vec<usize>,
     /// How many messages each sender sends. Calibrated automatically if `None`.
@@ -49,7 +49,7 @@ pub struct Options {
 }
 
 /// Measures the systems in `setup` side by side.
-pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let head = [
         "bytes",
         "servers",

@@ -26,7 +26,7 @@ const JITTER_MS_MAX: u64 = 600;
 
 /// How many faults to inject.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub(crate) struct Options {
     /// How many times a server is killed.
     pub kills: usize,
     /// How many times a server is frozen and resumed.
@@ -63,7 +63,7 @@ struct Sample {
 }
 
 /// Measures each system at each grid size, starting a fresh grid every time.
-pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let head = ["servers", "system", "event", "samples", "median ms", "worst ms", "resolution ms"];
     let facts = json!({"kills": options.kills, "stops": options.stops, "seed": SEED});
     let mut report = Report::new("detect", setup, facts, &head);

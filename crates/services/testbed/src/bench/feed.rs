@@ -16,7 +16,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Why the load could not be delivered, and on which connection.
 #[derive(Debug, thiserror::Error)]
 #[error("the server stopped accepting broadcasts")]
-pub struct FeedError {
+pub(crate) struct FeedError {
     /// The index of the connection.
     pub connection: usize,
     source: io::Error,
@@ -24,7 +24,7 @@ pub struct FeedError {
 
 /// Writes each of `loads` to the stream with the same index, and returns once the sockets have accepted
 /// everything. Leaves the streams in nonblocking mode.
-pub fn feed(streams: &[&TcpStream], loads: &[Vec<u8>]) -> Result<(), FeedError> {
+pub(crate) fn feed(streams: &[&TcpStream], loads: &[Vec<u8>]) -> Result<(), FeedError> {
     let blame = |connection| move |source| FeedError { connection, source };
     let mut poll = Poll::new().map_err(blame(0))?;
     let mut events = Events::with_capacity(streams.len().max(1));
@@ -94,7 +94,7 @@ fn ignore_interruption(error: io::Error) -> io::Result<()> {
 }
 
 /// The CPU time used by all threads of this process.
-pub fn own_cpu() -> Duration {
+pub(crate) fn own_cpu() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }

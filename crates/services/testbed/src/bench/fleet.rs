@@ -33,7 +33,7 @@ const STDERR_BYTES_SHOWN: usize = 2000;
     "port {port}, where server {id} listens for {whom}, is in use; stop the process that holds it (see `ss \
      -tlnp`) or choose {option}"
 )]
-pub struct PortInUse {
+pub(crate) struct PortInUse {
     port: u16,
     id: usize,
     whom: &'static str,
@@ -42,7 +42,7 @@ pub struct PortInUse {
 
 /// The servers of one grid. Dropping the fleet kills them all.
 #[derive(Debug)]
-pub struct Fleet {
+pub(crate) struct Fleet {
     system: System,
     n: usize,
     ports: Ports,
@@ -75,14 +75,14 @@ impl Server {
 
 impl Fleet {
     /// Creates a grid of `n` servers without starting them. Checks that all ports are free.
-    pub fn new(system: &System, n: usize, ports: Ports) -> anyhow::Result<Self> {
+    pub(crate) fn new(system: &System, n: usize, ports: Ports) -> anyhow::Result<Self> {
         check_ports(n, ports)?;
         Ok(Self { system: system.clone(), n, ports, servers: (0..n).map(|_| None).collect() })
     }
 
     /// Starts all servers and waits until each one reports that all servers are alive. Returns the master
     /// connections, indexed by id.
-    pub fn launch(system: &System, n: usize, ports: Ports) -> anyhow::Result<(Self, Vec<Master>)> {
+    pub(crate) fn launch(system: &System, n: usize, ports: Ports) -> anyhow::Result<(Self, Vec<Master>)> {
         let mut fleet = Self::new(system, n, ports)?;
         for id in 0..n {
             fleet.start(id)?;
@@ -93,33 +93,33 @@ impl Fleet {
     }
 
     /// The number of servers in the grid, running or not.
-    pub fn n(&self) -> usize {
+    pub(crate) fn n(&self) -> usize {
         self.n
     }
 
     /// Starts one server.
-    pub fn start(&mut self, id: usize) -> anyhow::Result<()> {
+    pub(crate) fn start(&mut self, id: usize) -> anyhow::Result<()> {
         self.servers[id] = Some(Server::start(&mut self.system.command(id, self.n, self.ports)?)?);
         Ok(())
     }
 
     /// Kills one server, simulating a crash.
-    pub fn kill(&mut self, id: usize) {
+    pub(crate) fn kill(&mut self, id: usize) {
         self.servers[id] = None;
     }
 
     /// The process group of a running server.
-    pub fn group(&self, id: usize) -> anyhow::Result<&Group> {
+    pub(crate) fn group(&self, id: usize) -> anyhow::Result<&Group> {
         Ok(&self.servers[id].as_ref().with_context(|| format!("server {id} is not running"))?.group)
     }
 
     /// The resources used by all running servers, including their child processes.
-    pub fn usage(&self) -> anyhow::Result<Usage> {
+    pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
         Usage::of_groups(&self.groups())
     }
 
     /// The memory of each running server, by id.
-    pub fn memory(&self) -> anyhow::Result<Vec<Memory>> {
+    pub(crate) fn memory(&self) -> anyhow::Result<Vec<Memory>> {
         Memory::of_each_group(&self.groups())
     }
 
@@ -152,7 +152,7 @@ impl Fleet {
     }
 
     /// Connects to a server's master port, retrying until the server listens.
-    pub fn connect(&self, id: usize, deadline: Instant) -> anyhow::Result<Master> {
+    pub(crate) fn connect(&self, id: usize, deadline: Instant) -> anyhow::Result<Master> {
         loop {
             match Master::connect(self.ports.master(id)?) {
                 Ok(master) => return Ok(master),
@@ -167,7 +167,7 @@ impl Fleet {
     }
 
     /// Adds the server's name, its exit status and the tail of its standard error to an error.
-    pub fn explain(&self, id: usize, error: anyhow::Error) -> anyhow::Error {
+    pub(crate) fn explain(&self, id: usize, error: anyhow::Error) -> anyhow::Error {
         // A dying process's connections break shortly before its exit becomes visible.
         let deadline = Instant::now() + EXIT_TIMEOUT;
         let mut end = self.exit_of(id);

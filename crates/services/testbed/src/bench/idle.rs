@@ -24,7 +24,7 @@ struct Sample {
 }
 
 /// Measures all systems. Each repeat runs them one after the other.
-pub fn run(setup: &Setup, seconds: f64) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(setup: &Setup, seconds: f64) -> (Report, anyhow::Result<()>) {
     let head = [
         "servers",
         "system",

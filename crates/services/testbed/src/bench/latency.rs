@@ -32,7 +32,7 @@ const PERCENTS: [f64; 4] = [50.0, 90.0, 99.0, 100.0];
 
 /// The benchmark's options.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub(crate) struct Options {
     /// Broadcasts per second.
     pub rate: f64,
     /// The duration of a run.
@@ -67,7 +67,7 @@ const FIGURES: [Figure; 6] = [
 ];
 
 /// Measures all systems side by side.
-pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let ratio_heads =
         |figure: &'static Figure| [figure.head].into_iter().chain(figure.has_ratio.then_some("ratio"));
     let head: Vec<&str> =

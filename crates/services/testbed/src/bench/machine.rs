@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 /// The core count, CPU model, kernel, load average, and this program's version and build mode. They are
 /// needed to interpret any result.
-pub fn facts() -> Value {
+pub(crate) fn facts() -> Value {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpus = read("/proc/cpuinfo");
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or_default();
@@ -23,7 +23,7 @@ pub fn facts() -> Value {
 }
 
 /// Summarizes the machine in one line, for a table's footer.
-pub fn summary(facts: &Value) -> String {
+pub(crate) fn summary(facts: &Value) -> String {
     let text = |key: &str| facts[key].as_str().unwrap_or_default().to_owned();
     let build =
         if facts["optimized"] == true { "" } else { "; UNOPTIMIZED BUILD, the figures are meaningless" };

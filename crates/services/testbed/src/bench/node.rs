@@ -6,7 +6,7 @@ use anyhow::Context;
 
 /// The id and the ports of a baseline server.
 #[derive(Debug, Clone)]
-pub struct Node {
+pub(crate) struct Node {
     /// The server's id, from 0 to `n - 1`.
     pub id: usize,
     /// The total number of servers.

@@ -21,7 +21,7 @@ use super::{Setup, require};
 
 /// The benchmark's options.
 #[derive(Debug, Clone, Serialize)]
-pub struct Options {
+pub(crate) struct Options {
     /// The total number of single broadcasts, which the servers take turns to send.
     pub broadcasts: u64,
     /// The rate of these broadcasts, per second.
@@ -65,7 +65,7 @@ const FIGURES: [Figure; 21] = [
 ];
 
 /// Measures each grid size the requested number of times.
-pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let mut report = Report::new("overlay", setup, json!(options), &["servers", "figure", "median"]);
     let outcome = check(setup, options).and_then(|()| measure_all(setup, options, &mut report));
     (report, outcome)

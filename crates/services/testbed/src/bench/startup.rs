@@ -43,7 +43,7 @@ impl Order {
 }
 
 /// Measures all systems side by side.
-pub fn run(setup: &Setup) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(setup: &Setup) -> (Report, anyhow::Result<()>) {
     let head = ["servers", "order", "system", "ms until all servers see each other", "ratio"];
     let mut report = Report::new("startup", setup, json!({"seed": SEED}), &head);
     let outcome = measure_all(setup, &mut report);

@@ -10,7 +10,7 @@ use crate::service::{Place, Sequence};
 
 /// The number of events of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Messages that clients sent.
     pub sent: u64,
     /// Messages that were accepted.
@@ -38,7 +38,7 @@ pub struct Counts {
 
 /// A time span in which a cluster accepted no message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Silence {
+pub(crate) struct Silence {
     pub cluster: usize,
     /// The start of the span. Like the times in the fault log `strikes.log`, it is measured from the start of
     /// the run.
@@ -48,7 +48,7 @@ pub struct Silence {
 
 /// The statistics and violations of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     pub counts: Counts,
     /// The time until a message was accepted or refused: median, 99th percentile and maximum.
     pub answers: [Duration; 3],
@@ -62,19 +62,19 @@ pub struct Findings {
 
 impl Findings {
     /// Whether there is no violation.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.counts.violations == 0
     }
 }
 
 impl History {
     /// Whether there is no violation so far.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.counts.violations == 0
     }
 
     /// Returns descriptions of the responses and messages that are still missing, but no more than `most`.
-    pub fn missing(&self, most: usize) -> Vec<String> {
+    pub(crate) fn missing(&self, most: usize) -> Vec<String> {
         let mut missing: Vec<String> = self.without_answer().take(most).collect();
         missing.extend(self.undelivered().take(most.saturating_sub(missing.len())));
         for instance in self.instances.iter().filter(|instance| !instance.has_ended) {
@@ -87,7 +87,7 @@ impl History {
     }
 
     /// Summarises the history. Call this once all messages have had time to arrive.
-    pub fn into_findings(mut self) -> Findings {
+    pub(crate) fn into_findings(mut self) -> Findings {
         for what in self.missing(super::VIOLATIONS_MAX) {
             self.add_violation(what);
         }

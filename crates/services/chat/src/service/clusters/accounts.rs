@@ -6,7 +6,7 @@ use crate::service::{Home, Origin};
 
 /// A query to other clusters.
 #[derive(Clone, Debug)]
-pub struct AccountQuery {
+pub(crate) struct AccountQuery {
     /// Matches the response to the query.
     pub token: u64,
     /// The name of the user.
@@ -21,7 +21,7 @@ pub struct AccountQuery {
 
 /// The combined response of other clusters to an [`AccountQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AccountAnswer {
+pub(crate) enum AccountAnswer {
     /// The user's home account was found. The string holds the algorithm, parameters and salt with which the
     /// home cluster hashes the user's password.
     Home(Home, String),

@@ -8,16 +8,16 @@ use ovid_agent::{Mistake, SecretText, Setup};
 
 /// A secret shared by clusters and their clients. It is never displayed.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SharedSecret(SecretText);
+pub(crate) struct SharedSecret(SecretText);
 
 impl SharedSecret {
     /// Wraps `text` as a secret.
-    pub fn new(text: impl Into<String>) -> Self {
+    pub(crate) fn new(text: impl Into<String>) -> Self {
         Self(text.into().into())
     }
 
     /// Whether `given` equals the secret. The running time does not depend on how similar they are.
-    pub fn is(&self, given: &str) -> bool {
+    pub(crate) fn is(&self, given: &str) -> bool {
         self.0.matches(given)
     }
 
@@ -35,7 +35,7 @@ impl fmt::Debug for SharedSecret {
 
 /// The validated settings for this cluster and its connections to others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterSettings {
+pub(crate) struct ClusterSettings {
     /// The name of this cluster, the same on all its servers.
     pub group_tag: String,
     /// The secret that clients need for discovery. If it is unset, clients cannot discover servers.
@@ -58,7 +58,7 @@ pub struct ClusterSettings {
 impl ClusterSettings {
     /// Reads the attributes `group_tag`, `secret`, `cluster_secret`, `discovery`, `clusters` and `ask`. `own`
     /// is the `host:port` at which clients reach this server.
-    pub fn configure(setup: &mut Setup<'_>, own: &str, tls: bool) -> Result<Self, Mistake> {
+    pub(crate) fn configure(setup: &mut Setup<'_>, own: &str, tls: bool) -> Result<Self, Mistake> {
         let group_tag: String = setup.attr_or("group_tag", GROUP_TAG_DEFAULT.to_owned())?;
         check_tag(&group_tag).map_err(|what| Mistake::in_attr("group_tag", what))?;
         let secret = secret(setup, "secret")?;

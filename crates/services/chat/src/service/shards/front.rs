@@ -31,7 +31,7 @@ use crate::service::{Command, Messenger, MessengerMessage, Record, ShardCommand,
 
 /// The agent `messenger/front`.
 #[derive(Debug)]
-pub struct ShardFront {
+pub(crate) struct ShardFront {
     chat: Messenger,
     /// The outputs of `chat`.
     outputs: Outbox<MessengerMessage>,

@@ -26,7 +26,7 @@ use crate::service::{
 
 /// The agent `messenger/shard`.
 #[derive(Debug)]
-pub struct Member {
+pub(crate) struct Member {
     shard: usize,
     /// The key and limits that this member proposes while it leads. Only the directory stores a key.
     key: ClusterKey,

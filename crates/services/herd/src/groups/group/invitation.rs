@@ -44,9 +44,9 @@ struct Contents {
 encoded! { struct Contents { name, founder, salt, seed, nodes } }
 
 /// The maximum number of addresses in an invitation.
-pub const NODES_MAX: usize = 4;
+pub(crate) const NODES_MAX: usize = 4;
 /// The prefix of every invitation.
-pub const PREFIX: &str = "herd-invite-";
+pub(crate) const PREFIX: &str = "herd-invite-";
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 

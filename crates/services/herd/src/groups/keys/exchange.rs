@@ -38,7 +38,7 @@ const GRANT_PARTS_MAX: usize = 5;
 impl Keyring {
     /// Builds a request for the keys in `wanted`, or for all keys if the list is empty. Any node in the group
     /// can answer it. Returns `None` in a public group, which has no keys.
-    pub fn request(&self, me: &Identity, wanted: &[KeyId], fresh: [u8; 32]) -> Option<Bytes> {
+    pub(crate) fn request(&self, me: &Identity, wanted: &[KeyId], fresh: [u8; 32]) -> Option<Bytes> {
         let wanted = wanted[..wanted.len().min(WANTED_MAX)].to_vec();
         let signature = me.sign(&signed(self.group.id(), &wanted));
         let request = Request { requester: me.id(), wanted, signature };
@@ -56,7 +56,7 @@ impl Keyring {
 
     /// Builds the responses to a request. There are none if the requester is not a member, or is not entitled
     /// to any of the requested keys.
-    pub fn answer(
+    pub(crate) fn answer(
         &self,
         policy: &GroupPolicy,
         request: &[u8],

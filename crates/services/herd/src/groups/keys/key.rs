@@ -12,7 +12,7 @@ use crate::groups::policy::{Epoch, Mark, Member};
 /// Identifies a key. It is a hash of the key, its creator and its epoch (the period between two revocations
 /// of access), so no other key can be passed off under this id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyId(pub [u8; 16]);
+pub(crate) struct KeyId(pub [u8; 16]);
 
 /// A group key, as it is stored and passed to other members.
 #[derive(Clone, PartialEq, Eq)]

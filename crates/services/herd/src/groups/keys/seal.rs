@@ -23,7 +23,7 @@ pub(super) const OVERHEAD: usize = SALT_BYTES + 16;
 /// Encrypts the control traffic of a private or direct group: settings, presence and requests. Anyone who was
 /// ever invited can decrypt it.
 #[derive(Clone)]
-pub struct Envelope(Secret);
+pub(crate) struct Envelope(Secret);
 
 impl fmt::Debug for Envelope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -37,7 +37,7 @@ pub(super) struct Secret(pub [u8; 32]);
 
 impl Envelope {
     /// Returns `None` for a public group.
-    pub fn of(group: &GroupRef) -> Option<Self> {
+    pub(crate) fn of(group: &GroupRef) -> Option<Self> {
         group.secret().map(|secret| Self::of_secret(secret.0))
     }
 
@@ -62,12 +62,12 @@ impl Envelope {
         Slot(slot)
     }
 
-    pub fn seal(&self, content: &[u8], fresh: [u8; 32]) -> Bytes {
+    pub(crate) fn seal(&self, content: &[u8], fresh: [u8; 32]) -> Bytes {
         self.0.seal(b"", content, fresh).into()
     }
 
     /// Returns `None` if the data was not encrypted for this group.
-    pub fn open(&self, sealed: &[u8]) -> Option<Bytes> {
+    pub(crate) fn open(&self, sealed: &[u8]) -> Option<Bytes> {
         self.0.open(b"", sealed).map(Bytes::from)
     }
 }

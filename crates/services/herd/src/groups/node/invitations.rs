@@ -22,7 +22,7 @@ use crate::groups::stored::read;
 /// The limits of an invitation. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct InvitationLimits {
+pub(crate) struct InvitationLimits {
     /// How many users can join with the invitation.
     pub uses: Option<u32>,
     pub lasts: Option<Duration>,

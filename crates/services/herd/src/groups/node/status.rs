@@ -43,7 +43,7 @@ pub enum Delivery {
 /// Signals that the connection state, or a delivery state in a group, may have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum StatusEvent {
+pub(crate) enum StatusEvent {
     Connection,
     Delivery(GroupId),
 }

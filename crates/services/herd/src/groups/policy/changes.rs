@@ -42,7 +42,7 @@ pub enum PolicyError {
 }
 
 /// The maximum number of members of a private group.
-pub const MEMBERS_MAX: usize = 500;
+pub(crate) const MEMBERS_MAX: usize = 500;
 
 impl GroupPolicy {
     /// Returns the settings that `me` must send, in order, to make a change. Does not apply them.

@@ -83,9 +83,9 @@ encoded! {
 }
 
 /// The `until_ms` of an indefinite mute.
-pub const FOR_GOOD: u64 = u64::MAX;
-pub const TOPIC_BYTES_MAX: usize = 400;
-pub const NICK_BYTES_MAX: usize = 64;
+pub(crate) const FOR_GOOD: u64 = u64::MAX;
+pub(crate) const TOPIC_BYTES_MAX: usize = 400;
+pub(crate) const NICK_BYTES_MAX: usize = 64;
 
 impl Setting {
     pub(super) fn new(group: GroupId, author: &Identity, time_ms: u64, ruling: PolicyChange) -> Self {

@@ -17,7 +17,7 @@ pub struct Reported<'a> {
 
 /// The agents of each shard of a service, by shard number. Includes the standbys, which do not vote and hold
 /// no data.
-pub type Shards<'c> = BTreeMap<u32, Vec<(&'c AgentId, &'c Entry)>>;
+pub(crate) type Shards<'c> = BTreeMap<u32, Vec<(&'c AgentId, &'c Entry)>>;
 
 impl Configuration {
     /// The shards of each service.

@@ -63,7 +63,7 @@ impl LinkManager {
 /// Which members have a link.
 impl LinkManager {
     /// All live servers including this one, in order of id.
-    pub fn alive(&self) -> impl Iterator<Item = ServerId> {
+    pub(crate) fn alive(&self) -> impl Iterator<Item = ServerId> {
         let count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
         (0..count).map(ServerId).filter(|id| {
             let peer = &self.peers[id.index()];

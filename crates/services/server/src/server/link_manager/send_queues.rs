@@ -24,7 +24,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LinkManager {
     /// Reports that the event loop has sent `written` bytes from the connection's queue.
-    pub fn wrote(&mut self, conn: ConnId, written: usize, now: Time) {
+    pub(crate) fn wrote(&mut self, conn: ConnId, written: usize, now: Time) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.queue.advance(written);
         if written > 0 {
@@ -37,7 +37,7 @@ impl LinkManager {
 
     /// Sends `bytes`, which must be whole lines, to every peer whose link is up. All queues share the same
     /// buffer.
-    pub fn send_to_all(&mut self, bytes: &Bytes, now: Time, out: &mut Outputs) {
+    pub(crate) fn send_to_all(&mut self, bytes: &Bytes, now: Time, out: &mut Outputs) {
         for index in 0..self.peers.len() {
             if let Some(conn) = self.peers[index].link {
                 self.send_on(conn, bytes.clone(), now, out);
@@ -47,7 +47,7 @@ impl LinkManager {
 
     /// Sends `bytes`, which must be whole lines or a whole frame, to one peer. Returns `false` if the peer
     /// has no link or its queue is full.
-    pub fn send_to(&mut self, peer: ServerId, bytes: Bytes, now: Time, out: &mut Outputs) -> bool {
+    pub(crate) fn send_to(&mut self, peer: ServerId, bytes: Bytes, now: Time, out: &mut Outputs) -> bool {
         let conn = self.peers.get(peer.index()).and_then(|slot| slot.link);
         conn.is_some_and(|conn| self.send_on(conn, bytes, now, out))
     }

@@ -38,7 +38,7 @@ use self::log::Chat;
 
 /// The options of the benchmark.
 #[derive(Debug, Clone, Serialize)]
-pub struct Options {
+pub(crate) struct Options {
     /// How many servers the cluster has.
     pub servers: usize,
     /// How many times each measurement is repeated.

@@ -28,7 +28,7 @@ pub(crate) use crate::service::client::{
 
 /// A client for one user of the chat. It looks for a server whenever it loses its connection.
 #[derive(Debug)]
-pub struct BlockingClient {
+pub(crate) struct BlockingClient {
     client: Client,
     begun: Instant,
     /// The timeout for a new connection.
@@ -42,7 +42,7 @@ pub struct BlockingClient {
 impl BlockingClient {
     /// Creates a client, which does not connect until the caller asks for an event. `rng` must have a
     /// different seed for each client, because the ID of the client instance is drawn from it.
-    pub fn new(options: ClientOptions, rng: Rng) -> Self {
+    pub(crate) fn new(options: ClientOptions, rng: Rng) -> Self {
         let dial = options.dial;
         let mut client = Client::new(options, rng);
         client.connect(Time::ZERO, &[]);
@@ -51,20 +51,20 @@ impl BlockingClient {
 
     /// Enables TLS, accepting only servers that `trust` verifies. Must be called before any other method.
     #[must_use]
-    pub fn trusting(mut self, trust: Trust) -> Self {
+    pub(crate) fn trusting(mut self, trust: Trust) -> Self {
         self.trust = Some(trust);
         self
     }
 
     /// Reconnects to one of `servers`, or to any known server if the list is empty.
-    pub fn connect(&mut self, servers: &[SocketAddr]) {
+    pub(crate) fn connect(&mut self, servers: &[SocketAddr]) {
         let now = self.now();
         self.client.connect(now, servers);
         self.carry_out();
     }
 
     /// Disconnects, and stays disconnected until [`BlockingClient::connect`].
-    pub fn disconnect(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         let now = self.now();
         self.client.disconnect(now);
         self.carry_out();
@@ -72,7 +72,7 @@ impl BlockingClient {
 
     /// Sends a message, or queues it until the client is connected. Returns a ticket, the number by which
     /// later events refer to the message.
-    pub fn send(&mut self, to: Recipient, text: impl Into<String>) -> u64 {
+    pub(crate) fn send(&mut self, to: Recipient, text: impl Into<String>) -> u64 {
         let now = self.now();
         let ticket = self.client.send(now, to, text);
         self.carry_out();
@@ -81,7 +81,7 @@ impl BlockingClient {
 
     /// Marks everything up to `location` as read. Only needed if the client does not acknowledge messages
     /// automatically.
-    pub fn acknowledge(&mut self, location: &MessageLocation) {
+    pub(crate) fn acknowledge(&mut self, location: &MessageLocation) {
         let now = self.now();
         self.client.acknowledge(now, location);
         self.carry_out();
@@ -89,7 +89,7 @@ impl BlockingClient {
 
     /// Sends a request other than a chat message. Returns the request number, which the response will carry.
     /// If the client is not connected, the response is an error.
-    pub fn ask(&mut self, route: Route) -> u64 {
+    pub(crate) fn ask(&mut self, route: Route) -> u64 {
         let now = self.now();
         let request = self.client.ask(now, route);
         self.carry_out();
@@ -97,17 +97,17 @@ impl BlockingClient {
     }
 
     /// The current state of the client.
-    pub fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
     /// The next queued event, without waiting.
-    pub fn next_queued(&mut self) -> Option<ClientEvent> {
+    pub(crate) fn next_queued(&mut self) -> Option<ClientEvent> {
         self.events.pop_front()
     }
 
     /// Waits for the next event. Returns `None` after `timeout`.
-    pub fn next(&mut self, timeout: Duration) -> Option<ClientEvent> {
+    pub(crate) fn next(&mut self, timeout: Duration) -> Option<ClientEvent> {
         let until = Instant::now() + timeout;
         loop {
             self.carry_out();

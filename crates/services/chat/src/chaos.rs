@@ -48,19 +48,6 @@ pub(crate) struct Report {
 
 /// Runs a chat under faults. An error means that the run could not be completed. Violations are in the
 /// report.
-pub(crate) fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_on(&mut Engine::default(), options, progress)
-}
-
-/// Like [`run`], but both clusters keep their replicated logs on `engine`.
-pub(crate) fn run_on(
-    engine: &mut Engine,
-    options: &Options,
-    progress: &Progress<'_>,
-) -> anyhow::Result<Report> {
-    run_with_faults(engine, None, options, progress)
-}
-
 pub(crate) fn run_with_faults(
     engine: &mut Engine,
     shards: Option<u32>,
@@ -71,7 +58,7 @@ pub(crate) fn run_with_faults(
         shards.is_none() || options.servers > 1,
         "--shards: a chat with shards needs --servers 2 or more"
     );
-    let mut clusters = Clusters::with_shards(options, shards)?;
+    let mut clusters = Clusters::new(options, shards)?;
     for servers in &clusters.servers {
         engine.mount_disks(servers, options)?;
     }

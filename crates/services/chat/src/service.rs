@@ -68,10 +68,12 @@ pub(crate) use self::access::{
 pub(crate) use self::archive::ARCHIVE_STATUS;
 use self::archive::Archive;
 pub(crate) use self::change::{Change, is_log_metadata};
+#[cfg(test)]
+pub(crate) use self::clusters::SharedSecret;
 pub(crate) use self::clusters::{
-    AccountAnswer, AccountQuery, CLUSTER_TOKENS_FROM, ClusterSettings, Clusters, ProposalResult, SharedSecret,
+    AccountAnswer, AccountQuery, CLUSTER_TOKENS_FROM, ClusterSettings, Clusters, ProposalResult,
 };
-pub(crate) use self::discovery::{CLASS_PORT, DISCOVERY_PORT, Discovery, DiscoveryEvent, ServerLoad};
+pub(crate) use self::discovery::{DISCOVERY_PORT, Discovery, DiscoveryEvent, ServerLoad};
 use self::front::{CLIENTS, Front, INDEX_TOKENS, Turn, Waiter};
 use self::irc::Interfaces;
 pub(crate) use self::key::ClusterIdentity;
@@ -83,10 +85,12 @@ pub(crate) use self::record::{ClientInstance, Imported, Origin};
 pub use self::record::{Command, Record, Target};
 use self::settings::Settings;
 pub(crate) use self::settings::check_accounts;
+#[cfg(test)]
+pub(crate) use self::state::RemotePlace;
 pub(crate) use self::state::{BLOCKED_MAX, MessageKey};
 pub(crate) use self::state::{
     Conversation, GroupChange, Home, Limits, MessageNumber, Messages, Progress, ReadRequest, ReadResult,
-    Refused, RemotePlace, ShardCommand, ShardPost, User, is_name,
+    Refused, ShardCommand, ShardPost, is_name,
 };
 pub use self::state::{ConversationId, Effect, Kind, Outcome, Place, Sequence, State, Stored, UserId};
 use self::state::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};

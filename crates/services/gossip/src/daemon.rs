@@ -266,7 +266,7 @@ impl Gossip {
     }
 
     /// The number of live members in the first cluster, and the digest of this member's view of that cluster.
-    pub fn view(&self) -> (usize, u32) {
+    pub(crate) fn view(&self) -> (usize, u32) {
         self.overlays.first().map_or((0, 0), |overlay| (overlay.cluster.alive(), overlay.cluster.digest()))
     }
 }

@@ -89,7 +89,7 @@ pub(crate) use self::traffic::{Traffic, Work};
 
 /// The parameters of a node. All nodes of one DHT must use the same `scheme`, `puzzle_bits` and `copies`.
 #[derive(Clone, Debug)]
-pub struct DhtSettings {
+pub(crate) struct DhtSettings {
     /// The addresses of bootstrap nodes. If there are none, the node waits to be contacted.
     pub contacts: Vec<SocketAddr>,
     pub calendar: Calendar,
@@ -102,14 +102,14 @@ pub struct DhtSettings {
 }
 
 impl DhtSettings {
-    pub fn new(contacts: Vec<SocketAddr>, calendar: Calendar) -> Self {
+    pub(crate) fn new(contacts: Vec<SocketAddr>, calendar: Calendar) -> Self {
         Self { contacts, calendar, scheme: Scheme::Ed25519, puzzle_bits: PUZZLE_BITS, copies: 8, paths: 4 }
     }
 }
 
 /// An input to [`Dht::handle`].
 #[derive(Clone, Copy, Debug)]
-pub enum DhtInput<'a> {
+pub(crate) enum DhtInput<'a> {
     /// The [deadline](Dht::deadline) has passed.
     Timeout,
     Datagram {
@@ -120,7 +120,7 @@ pub enum DhtInput<'a> {
 
 /// A datagram to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Transmission {
+pub(crate) struct Transmission {
     pub to: SocketAddr,
     pub bytes: Bytes,
 }
@@ -131,7 +131,7 @@ pub struct Search(pub u64);
 
 /// A value that a search found. Its signature has been verified.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Found {
+pub(crate) struct Found {
     pub publisher: PublicKey,
     pub slot: u8,
     pub value: Bytes,
@@ -140,7 +140,7 @@ pub struct Found {
 
 /// An event that the DHT reports to its owner, the code that embeds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DhtEvent {
+pub(crate) enum DhtEvent {
     /// The node knows its neighbours (the nodes with the closest ids), and can search and publish.
     Joined,
     /// None of the contacts in the routing table responds any more. The node rejoins automatically.
@@ -162,7 +162,7 @@ pub enum DhtEvent {
 
 /// Why a value or a search was rejected. The node's state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum DhtError {
+pub(crate) enum DhtError {
     #[error("a value must be 1 to {VALUE_BYTES_MAX} bytes long, not {0}")]
     Length(usize),
     #[error("a record's lifetime must be 1 s to {} s", LIFETIME_MAX.as_secs())]
@@ -181,7 +181,7 @@ pub enum DhtError {
 pub(crate) const GROUP_NAME_BYTES_MAX: usize = 200;
 
 /// One DHT node.
-pub struct Dht {
+pub(crate) struct Dht {
     settings: DhtSettings,
     checker: KeyChecker,
     key: NodeKey,
@@ -218,7 +218,7 @@ impl fmt::Debug for Dht {
 /// transmissions.
 impl Dht {
     /// Creates a node that starts at `now`.
-    pub fn new(settings: DhtSettings, key: NodeKey, mut rng: Rng, now: Time) -> Self {
+    pub(crate) fn new(settings: DhtSettings, key: NodeKey, mut rng: Rng, now: Time) -> Self {
         let checker = KeyChecker { scheme: settings.scheme, puzzle_bits: settings.puzzle_bits };
         let id = key.id();
         Self {
@@ -244,7 +244,7 @@ impl Dht {
         }
     }
 
-    pub fn handle(&mut self, now: Time, input: DhtInput<'_>) {
+    pub(crate) fn handle(&mut self, now: Time, input: DhtInput<'_>) {
         match input {
             DhtInput::Timeout => self.time_out(now),
             DhtInput::Datagram { from, bytes } => self.received(now, from, bytes),
@@ -252,27 +252,27 @@ impl Dht {
     }
 
     /// The time at which the next [`DhtInput::Timeout`] is due. An early or repeated timeout is harmless.
-    pub fn deadline(&self) -> Time {
+    pub(crate) fn deadline(&self) -> Time {
         if self.is_search_due() {
             return Time::ZERO;
         }
         self.requests.deadline().map_or(self.maintenance.next_at, |due| due.min(self.maintenance.next_at))
     }
 
-    pub fn next_transmission(&mut self) -> Option<Transmission> {
+    pub(crate) fn next_transmission(&mut self) -> Option<Transmission> {
         self.transmissions.pop_front()
     }
 
-    pub fn next_event(&mut self) -> Option<DhtEvent> {
+    pub(crate) fn next_event(&mut self) -> Option<DhtEvent> {
         self.events.pop_front()
     }
 
-    pub fn id(&self) -> Id {
+    pub(crate) fn id(&self) -> Id {
         self.key.id()
     }
 
     /// Unix time in milliseconds, corrected by the clocks of other nodes.
-    pub fn unix_ms(&self, now: Time) -> u64 {
+    pub(crate) fn unix_ms(&self, now: Time) -> u64 {
         self.clock.unix_ms(now)
     }
 
@@ -282,21 +282,21 @@ impl Dht {
     }
 
     /// The number of responsive contacts in the routing table.
-    pub fn contacts(&self) -> usize {
+    pub(crate) fn contacts(&self) -> usize {
         self.table.contacts().count()
     }
 
     /// The addresses of the responsive contacts.
-    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.table.contacts().map(|contact| contact.address)
     }
 
     /// The number of records that this node stores.
-    pub fn records(&self) -> usize {
+    pub(crate) fn records(&self) -> usize {
         self.store.len()
     }
 
-    pub fn traffic(&self) -> &Traffic {
+    pub(crate) fn traffic(&self) -> &Traffic {
         &self.traffic
     }
 

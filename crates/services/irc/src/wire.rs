@@ -19,7 +19,7 @@ pub(crate) const TAGS_BYTES_MAX: usize = 4096;
 
 /// A parsed line from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line<'a> {
+pub(crate) struct Line<'a> {
     /// The names and values of the tags, in order. A missing value is empty.
     pub tags: Vec<(&'a str, Cow<'a, str>)>,
     /// The command in upper case.
@@ -29,7 +29,7 @@ pub struct Line<'a> {
 
 /// Why a line cannot be parsed. The line is ignored, and later lines are unaffected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum LineError {
+pub(crate) enum LineError {
     #[error("a line is limited to 512 bytes, plus 4096 bytes of tags")]
     TooLong,
     #[error("the line is not valid UTF-8")]
@@ -41,7 +41,7 @@ pub enum LineError {
 
 impl<'a> Line<'a> {
     /// Parses one line without its terminator.
-    pub fn parse(line: &'a [u8]) -> Result<Self, LineError> {
+    pub(crate) fn parse(line: &'a [u8]) -> Result<Self, LineError> {
         let end = if line.starts_with(b"@") { line.iter().position(|byte| *byte == b' ') } else { None };
         let (tags, rest) = end.map_or((&[][..], line), |end| line.split_at(end + 1));
         if tags.len() > TAGS_BYTES_MAX || rest.len() > LINE_BYTES_MAX {
@@ -81,7 +81,7 @@ impl<'a> Line<'a> {
     }
 
     /// The value of a tag.
-    pub fn tag(&self, key: &str) -> Option<&str> {
+    pub(crate) fn tag(&self, key: &str) -> Option<&str> {
         // The message-tags specification says that the last occurrence of a key counts.
         self.tags.iter().rev().find(|(name, _)| *name == key).map(|(_, value)| &**value)
     }
@@ -106,7 +106,7 @@ impl Reply {
     /// Adds a middle parameter, meaning any parameter other than the trailing one. Characters that are not
     /// allowed there are replaced.
     #[must_use]
-    pub fn param(mut self, word: &str) -> Self {
+    pub(crate) fn param(mut self, word: &str) -> Self {
         self.rest.push(' ');
         self.rest.push_str(&middle(word));
         self
@@ -136,12 +136,12 @@ impl Reply {
     }
 
     /// Whether the line has a tag with this key.
-    pub fn has_tag(&self, key: &str) -> bool {
+    pub(crate) fn has_tag(&self, key: &str) -> bool {
         self.tags.split(';').any(|tag| tag.split('=').next() == Some(key))
     }
 
     /// How many more bytes fit into the line.
-    pub fn room(&self) -> usize {
+    pub(crate) fn room(&self) -> usize {
         LINE_BYTES_MAX.saturating_sub(self.rest.len())
     }
 

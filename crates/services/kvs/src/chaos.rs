@@ -38,12 +38,8 @@ pub(crate) struct Report {
     pub findings: Findings,
 }
 
-/// Runs a store under fault injection. An error means that the run was inconclusive.
-pub(crate) fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_on(&mut Engine::default(), options, progress)
-}
-
-/// Like [`run`], but the replicated log comes from `engine` (Raft or NATS JetStream).
+/// Runs a store under fault injection. The replicated log comes from `engine` (Raft or NATS JetStream). An
+/// error means that the run was inconclusive.
 pub(crate) fn run_on(
     engine: &mut Engine,
     options: &Options,
@@ -56,7 +52,7 @@ pub(crate) fn run_on(
     run_with_faults(grid, engine, None, options, progress)
 }
 
-/// Like [`run`], but the store grows from one shard to `shards` during the run, and its replicas move between
+/// Like [`run_on`], but the store grows from one shard to `shards` during the run, and its replicas move between
 /// servers.
 pub(crate) fn run_sharded_on(
     engine: &mut Engine,
@@ -79,11 +75,9 @@ fn run_with_faults(
     let padding_bytes = if engine.mount_disks(grid.servers(), options)? { PADDING_BYTES } else { 0 };
     grid.start_all()?;
     let begun = Instant::now();
-    let (recorder, events) = Recorder::open_with(|step| step)?;
+    let (recorder, events) = Recorder::open()?;
     let refusals = Arc::default();
-    let record = move |step| events.send(step).is_ok();
-    let clients =
-        Clients::start_with(&grid, options, Arc::new(record), &grid.ports(), padding_bytes, &refusals)?;
+    let clients = Clients::start(&grid, options, events, &grid.ports(), padding_bytes, &refusals)?;
     let mut faults = FaultSchedule::new(options.seed, options.servers, &options.kinds);
     let (ending, watch) = (AtomicBool::new(false), StatusWatch::start(grid.servers()));
     let faults = std::thread::scope(|scope| {

@@ -82,8 +82,10 @@ use ovid_log::shard::{self, Progress};
 pub use self::client::Client;
 pub(crate) use self::client::{ClientMessage, RetryPolicy};
 use self::http_requests::{ANNOUNCEMENT_KEY, Upgrade};
+pub(crate) use self::message::ClientSession;
+#[cfg(test)]
+pub(crate) use self::message::VALUE_BYTES_MAX;
 pub use self::message::{Answer, Ask, KvsMessage, Operation};
-pub(crate) use self::message::{ClientSession, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use self::protocol::{HttpMessage, LEVEL, Message};
 use self::quota::Quota;
 use self::reads::Reads;

@@ -87,7 +87,7 @@ impl Operation {
     }
 
     /// Validates the key and value. The error is a user-facing message.
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let key = self.key();
         if key.is_empty() || key.contains(char::is_whitespace) {
             return Err("a key must be one word".to_owned());

@@ -196,7 +196,7 @@ impl Server {
     }
 
     /// The server's write log.
-    pub fn writes(&self) -> &Writes {
+    pub(crate) fn writes(&self) -> &Writes {
         &self.writes
     }
 

@@ -42,7 +42,7 @@ use serde::{Deserialize, Serialize};
 
 /// An update that propagates down the chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Update {
+pub(crate) enum Update {
     /// Sets a song's URL.
     Add { song: String, url: String },
     /// Removes a song.
@@ -125,7 +125,7 @@ enum Crash {
 /// An injected bug, used to build deliberately wrong lab submissions and to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Flaw {
+pub(crate) enum Flaw {
     /// The head does not wait for the tail before it acknowledges an update.
     Hasty,
     /// A server answers queries although it is not the tail.

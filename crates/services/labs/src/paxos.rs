@@ -48,28 +48,28 @@ use self::master::Crash;
 pub use self::master::Flaw;
 
 /// A position in the replicated log, counted from 0.
-pub type Slot = u64;
+pub(crate) type Slot = u64;
 
 /// A ballot number. Ballots are ordered by round, then by leader id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Ballot {
+pub(crate) struct Ballot {
     round: u64,
     leader: u32,
 }
 
 /// A chat message from a client. The master assigns the id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Chat {
+pub(crate) struct Chat {
     pub(crate) id: String,
     pub(crate) text: String,
 }
 
 /// The value of a slot. `None` is a no-op that fills a gap left by an earlier leader.
-pub type Value = Option<Chat>;
+pub(crate) type Value = Option<Chat>;
 
 /// A value that a leader proposes for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposal {
+pub(crate) struct Proposal {
     pub(crate) ballot: Ballot,
     pub(crate) slot: Slot,
     pub(crate) value: Value,

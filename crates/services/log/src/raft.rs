@@ -95,10 +95,9 @@ use self::log::Log;
 pub(crate) use self::membership::Membership;
 use self::membership::Memberships;
 pub use self::message::{Append, Candidacy, Message};
-pub(crate) use self::message::{Founding, Rejection, Snapshot};
-pub(crate) use self::offline::LaterRecords;
+#[cfg(test)]
+pub(crate) use self::message::{Founding, Rejection};
 pub use self::offline::{RecordReader, later_records};
-pub(crate) use self::options::OptionsError;
 pub use self::options::{Options, Reads};
 use self::proposals::Proposals;
 use self::reads::PendingReads;

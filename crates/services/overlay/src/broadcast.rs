@@ -51,7 +51,10 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 use thiserror::Error;
 
-pub(crate) use self::message::{BroadcastMessage, CachedMessage, Watermark};
+pub use self::message::BroadcastMessage;
+#[cfg(test)]
+pub(crate) use self::message::CachedMessage;
+pub(crate) use self::message::Watermark;
 pub(super) use self::message::{decode_ms, encode_ms, list};
 pub(crate) use self::options::BroadcastOptions;
 use self::streams::{Context, Streams};
@@ -173,11 +176,6 @@ impl<I: Id> Broadcast<I> {
 
     pub(crate) fn neighbours(&self) -> impl Iterator<Item = I> {
         self.tree.neighbours()
-    }
-
-    /// The tree that carries the broadcasts.
-    pub(crate) fn tree(&self) -> &Plumtree<I, Blob> {
-        &self.tree
     }
 
     fn check_length(&self, payload: &Bytes) -> Result<(), Refused> {

@@ -42,9 +42,11 @@ pub mod sim;
 mod testing;
 mod wire;
 
-pub(crate) use self::broadcast::{Broadcast, BroadcastOptions, CachedMessage, Delivered, Refused, Watermark};
+pub(crate) use self::broadcast::{Broadcast, BroadcastOptions, Delivered, Refused};
 pub use self::broadcast::{BroadcastMessage, OverlayEvent};
-pub(crate) use self::flood::{Flood, FloodCounts, FloodMessage};
+#[cfg(test)]
+pub(crate) use self::broadcast::{CachedMessage, Watermark};
+pub(crate) use self::flood::Flood;
 pub use self::hyparview::Reason;
 pub(crate) use self::hyparview::{Effect, HyParView};
 pub(crate) use self::id::Id;
@@ -56,12 +58,12 @@ pub use self::member::{
 pub use self::mesh::MeshRecord;
 pub(crate) use self::message::Island;
 pub use self::message::{Control, Message};
-pub(crate) use self::node::{Net, Node, ONE_SHOT_PORT};
+pub(crate) use self::node::{Net, Node};
 pub use self::options::{Dialect, Options, OptionsError};
 pub use self::payload::{Blob, MessageId};
 pub(crate) use self::payload::{Nothing, Payload};
 pub use self::plumtree::PlumtreeMessage;
-pub(crate) use self::plumtree::{Arrival, Plumtree, PlumtreeCounts, PlumtreeOptions, Run};
-pub(crate) use self::server_table::{ServerEntry, ServerState, ServerTable};
+#[cfg(test)]
+pub(crate) use self::plumtree::Run;
+pub(crate) use self::plumtree::{Arrival, Plumtree, PlumtreeOptions};
 pub use self::service::{Service, ServiceMessage, ServiceOptions};
-pub(crate) use self::wire::Plain;

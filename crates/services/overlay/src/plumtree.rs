@@ -53,8 +53,9 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 
 use self::cache::{Cache, Cached, Limits};
+pub use self::message::PlumtreeMessage;
 use self::message::RUNS_MAX;
-pub(crate) use self::message::{PlumtreeMessage, Run};
+pub(crate) use self::message::Run;
 use self::missing::Missing;
 pub(crate) use self::options::PlumtreeOptions;
 use super::flood::broadcast_command;
@@ -285,11 +286,13 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// The eager neighbours, which receive payloads.
+    #[cfg(test)]
     pub(crate) fn eager(&self) -> impl Iterator<Item = I> {
         self.neighbours.iter().filter(|neighbour| neighbour.eager).map(|neighbour| neighbour.peer)
     }
 
     /// The lazy neighbours, which receive only announcements.
+    #[cfg(test)]
     pub(crate) fn lazy(&self) -> impl Iterator<Item = I> {
         self.neighbours.iter().filter(|neighbour| !neighbour.eager).map(|neighbour| neighbour.peer)
     }

@@ -25,7 +25,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Audience, Commands, Input, NoMessage, Outbox, log_throttle};
 
 use self::command::{Command, CommandError};
-pub(crate) use self::log::{LogFull, MessageLog};
+pub(crate) use self::log::MessageLog;
 
 /// The chat room's commands, for help texts.
 pub(crate) const COMMANDS: &str = "get, broadcast <message>";
@@ -89,10 +89,6 @@ impl Chatroom {
     fn with_log(msg_prefix: Vec<u8>, log: MessageLog) -> Self {
         let (refused_broadcasts, dropped_messages, bad_broadcasts) = (0, 0, 0);
         Self { log, msg_prefix, refused_broadcasts, dropped_messages, bad_broadcasts }
-    }
-
-    pub(crate) fn log(&self) -> &MessageLog {
-        &self.log
     }
 
     /// Executes chat room commands, up to and including the first one that needs a reply.

@@ -51,15 +51,13 @@ pub use self::finding::Finding;
 pub(crate) use self::http::HttpPort;
 pub use self::log::LogChoice;
 pub(crate) use self::log::SharedLog;
+pub(crate) use self::model::RouteTargets;
 pub use self::model::{
     AgentId, BoxSettings, CONTROL_PORT_ABOVE, Configuration, Entry, TlsSettings, file_name_of,
 };
-pub(crate) use self::model::{IdError, RouteTargets};
-pub(crate) use self::nodes::{ChatNode, read_nodes};
 pub use self::nodes::{Nodes, NodesFile, read_nodes_file};
 pub(crate) use self::overlay::OverlayChoice;
 pub use self::read::{Format, read};
-pub(crate) use self::service::Shards;
 #[cfg(feature = "service")]
 pub use self::service::member_name;
 pub use self::service::{PART_ATTR, Part, Reported};

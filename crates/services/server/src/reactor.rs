@@ -83,7 +83,7 @@ pub(crate) use self::handle::Handle;
 pub(crate) use self::http::client_tls;
 use self::listener::Listener;
 use self::names::Resolver;
-pub(crate) use self::names::{LookUp, look_up};
+pub(crate) use self::names::look_up;
 use self::opportunistic::Opportunistic;
 pub use self::opportunistic::Plaintext;
 use self::ports::Ports;

@@ -54,20 +54,17 @@ pub(crate) use self::boxes::backups::{BackedUp, BackupStatus, LogIndexes};
 pub use self::boxes::{BoxSetup, ExperimentSetup};
 use self::core::{Core, Role, SessionOutput};
 use self::lab::LabRole;
-pub(crate) use self::link_manager::LinkManager;
 pub use self::link_manager::{LinkSettings, PeerState, Roster};
 use self::master::Masters;
 pub(crate) use self::master::gate::Caller;
 #[doc(hidden)]
 pub use self::master::gate::{CONTROL_TOKEN_VARIABLE, DENIED};
-pub(crate) use self::outputs::Outputs;
 pub use self::outputs::{Action, ConnId, ListenerId, LogId, WorkId};
 use self::overlay::OverlayRole;
 pub use self::overlay::OverlaySetup;
 pub use self::queue::OutQueue;
 pub use self::settings::{ReplyFraming, Settings};
 pub use self::status::{AgentStatus, BoxStatus, OverlayStatus, PeerStatus, Status};
-pub(crate) use self::status::{NeighbourStatus, PortStatus};
 use crate::config::AgentId;
 
 /// The port on which a connection was accepted.

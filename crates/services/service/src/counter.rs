@@ -14,10 +14,10 @@ pub fn register(registry: Registry, name: &str) -> Registry {
 
 /// The number of events with a given name.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counter(u64);
+pub(crate) struct Counter(u64);
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub struct Event {
+pub(crate) struct Event {
     name: String,
     /// Ignored. It makes a command as long as the ledger's records.
     text: String,

@@ -53,16 +53,11 @@ mod stuffing;
 #[cfg(test)]
 mod testing;
 
-pub(crate) use self::capacity::Capacity;
 pub use self::capacity::has_room_to_open;
 pub use self::error::StoreError;
-pub(crate) use self::files::Files;
 pub use self::files::{Folder, create_folder};
 pub use self::inspect::{Inspection, SegmentView, SlotView};
-pub(crate) use self::inspect::{RowsView, StateView, TermRun};
-pub(crate) use self::item::STATE_BYTES_MAX;
 pub use self::log_store::{LogStore, Opened};
-pub(crate) use self::record::{Damage, Fault, Scan};
 pub use self::record::{RECORD_BYTES_MAX, encode, scan};
 pub use self::reserve::RESERVE;
 pub use self::stopped::StoppedStore;

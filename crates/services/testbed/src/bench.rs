@@ -46,7 +46,7 @@ use system::{Ports, System};
 /// The options are invalid. Nothing has been started.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct BadOption(String);
+pub(crate) struct BadOption(String);
 
 /// Fails with a [`BadOption`] unless `is_met` is true.
 pub fn require(is_met: bool, message: impl Into<String>) -> anyhow::Result<()> {

@@ -32,7 +32,7 @@ impl Line {
 
     /// Wraps an existing connection. Reads stop at frame boundaries, so other code can read from the same
     /// connection between frames.
-    pub fn over(stream: TcpStream) -> Self {
+    pub(crate) fn over(stream: TcpStream) -> Self {
         Self { stream: Stream::Plain(stream), partial: Vec::new() }
     }
 

@@ -35,11 +35,7 @@ pub(crate) struct Clusters {
 
 impl Clusters {
     /// Writes a nodes file (the list of servers) for each cluster. Does not start the servers.
-    pub(crate) fn new(options: &Options) -> anyhow::Result<Self> {
-        Self::with_shards(options, None)
-    }
-
-    pub(super) fn with_shards(options: &Options, shards: Option<u32>) -> anyhow::Result<Self> {
+    pub(super) fn new(options: &Options, shards: Option<u32>) -> anyhow::Result<Self> {
         let &Options { servers, base_port, .. } = options;
         check_ports(servers, base_port)?;
         let network = options

@@ -300,7 +300,7 @@ impl Client {
     }
 
     /// The number of messages that have no response yet.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.send_queue.len()
     }
 
@@ -322,7 +322,7 @@ impl Client {
     }
 
     /// Handles expired timers. Early and repeated calls are harmless.
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         self.now = now;
         self.link_timeout();
         if self.is_logged_in() {

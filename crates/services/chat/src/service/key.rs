@@ -32,7 +32,7 @@ impl ClusterKey {
     }
 
     /// The identity of the cluster, which reveals nothing about the key.
-    pub fn identity(&self) -> ClusterIdentity {
+    pub(crate) fn identity(&self) -> ClusterIdentity {
         let signed = self.signing(b"ovid chat identity 1").finalize().into_bytes();
         ClusterIdentity(*signed.first_chunk().expect("32 bytes"))
     }

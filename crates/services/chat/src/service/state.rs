@@ -69,7 +69,8 @@ pub(crate) use self::keys::MessageKey;
 pub(super) use self::keys::Original;
 pub(crate) use self::limits::Limits;
 pub(super) use self::limits::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
-pub(crate) use self::outcome::{Effect, GroupChange, Outcome, Refused};
+pub use self::outcome::{Effect, Outcome};
+pub(crate) use self::outcome::{GroupChange, Refused};
 use self::pages::Pages;
 pub(crate) use self::reads::{Messages, ReadRequest, ReadResult};
 pub(crate) use self::sharding::{MessageNumber, ShardCommand, ShardPost};
@@ -286,7 +287,7 @@ impl State {
         self.pages.remove_some();
     }
 
-    pub fn limits(&self) -> &Limits {
+    pub(crate) fn limits(&self) -> &Limits {
         &self.limits
     }
 
@@ -308,7 +309,7 @@ impl State {
     }
 
     /// The number of users.
-    pub fn users(&self) -> usize {
+    pub(crate) fn users(&self) -> usize {
         self.users.len()
     }
 
@@ -318,7 +319,7 @@ impl State {
     }
 
     /// The id of the group with this name.
-    pub fn find_group(&self, name: &str) -> Option<ConversationId> {
+    pub(crate) fn find_group(&self, name: &str) -> Option<ConversationId> {
         match self.names.get(name)? {
             NameOwner::User(_) => None,
             NameOwner::Group(group) => Some(*group),
@@ -335,12 +336,18 @@ impl State {
     }
 
     /// The conversation of two users, once one of them has written to the other.
-    pub fn direct(&self, one: UserId, other: UserId) -> Option<ConversationId> {
+    pub(crate) fn direct(&self, one: UserId, other: UserId) -> Option<ConversationId> {
         self.direct.get(&(one.min(other), one.max(other))).copied()
     }
 
     /// The conversation of `user` with a user or a group of another cluster.
-    pub fn foreign(&self, user: UserId, cluster: &str, name: &str, is_group: bool) -> Option<ConversationId> {
+    pub(crate) fn foreign(
+        &self,
+        user: UserId,
+        cluster: &str,
+        name: &str,
+        is_group: bool,
+    ) -> Option<ConversationId> {
         let (cluster, name) = (Arc::from(cluster), Arc::from(name));
         self.foreign.get(&ForeignName { user, cluster, name, is_group }).copied()
     }
@@ -352,7 +359,7 @@ impl State {
 
     /// The conversation's name as `user` sees it: the name of the group or of the other user, which may be
     /// `user` itself.
-    pub fn name_of(&self, conversation: ConversationId, user: UserId) -> Option<Arc<str>> {
+    pub(crate) fn name_of(&self, conversation: ConversationId, user: UserId) -> Option<Arc<str>> {
         let name = |user| self.users.get(&user).map(|user| Arc::clone(&user.name));
         self.conversations.get(&conversation)?.name(user, name)
     }
@@ -380,7 +387,7 @@ impl State {
 
     /// The number that a client instance's next message must have. `None` for an unknown instance, which must
     /// start at 1.
-    pub fn expected(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
+    pub(crate) fn expected(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
         if self.is_view() {
             self.expected_in_shards(user, instance)
         } else {
@@ -389,7 +396,7 @@ impl State {
     }
 
     /// Counters for operators. The byte counts cover the pages in memory.
-    pub fn counters(&self) -> [(&'static str, u64); 7] {
+    pub(crate) fn counters(&self) -> [(&'static str, u64); 7] {
         [
             ("users", self.users.len() as u64),
             ("conversations", self.conversations.len() as u64),

@@ -60,7 +60,7 @@ impl LogReader {
     }
 
     /// Reads everything written so far, then stops.
-    pub fn close(self) -> anyhow::Result<()> {
+    pub(crate) fn close(self) -> anyhow::Result<()> {
         self.ending.store(true, Ordering::Relaxed);
         self.thread.join().map_err(|_| anyhow!("the thread that reads logs has panicked"))
     }

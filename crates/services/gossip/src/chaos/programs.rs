@@ -88,12 +88,12 @@ impl WorkloadState {
         self.events.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         *self.count()
     }
 
     /// Notes that a host's data, including its services, was wiped while its daemon was down.
-    pub fn wipe(&self, member: usize) {
+    pub(crate) fn wipe(&self, member: usize) {
         let mut registered = self.registered(member);
         registered.wipes += 1;
         registered.offers.values_mut().for_each(|possible| *possible = vec![None]);

@@ -155,22 +155,22 @@ impl Timeline {
     }
 
     /// The time at which a member's daemon became ready (opened its HTTP port) in the given life.
-    pub fn ready(&self, member: usize, life: u32) -> Option<Duration> {
+    pub(crate) fn ready(&self, member: usize, life: u32) -> Option<Duration> {
         self.ready.get(&(member, life)).copied()
     }
 
     /// The intervals in which a member's daemon is running and not frozen.
-    pub fn working(&self, member: usize) -> &[Span] {
+    pub(crate) fn working(&self, member: usize) -> &[Span] {
         &self.working[member]
     }
 
     /// The intervals in which `by` does not list `member` as alive.
-    pub fn absences(&self, by: usize, member: usize) -> &[Absence] {
+    pub(crate) fn absences(&self, by: usize, member: usize) -> &[Absence] {
         self.absences.get(&(by, member)).map_or(&[], Vec::as_slice)
     }
 
     /// The intervals in which two members are running and can reach each other, in chronological order.
-    pub fn contacts(&self, one: usize, other: usize) -> Vec<Contact> {
+    pub(crate) fn contacts(&self, one: usize, other: usize) -> Vec<Contact> {
         let (mut ones, mut others) =
             (self.working[one].iter().peekable(), self.working[other].iter().peekable());
         let mut contacts = Vec::new();

@@ -211,7 +211,13 @@ impl Checks {
     }
 
     /// Sets the status of a TTL check and restarts its TTL.
-    pub fn report(&mut self, now: Time, id: &str, status: Status, output: &str) -> Result<(), CheckError> {
+    pub(crate) fn report(
+        &mut self,
+        now: Time,
+        id: &str,
+        status: Status,
+        output: &str,
+    ) -> Result<(), CheckError> {
         let entry = self.checks.get_mut(id).ok_or_else(|| CheckError::Unknown(id.to_owned()))?;
         let ttl = entry.plan.ttl().ok_or_else(|| CheckError::NotReported(id.to_owned()))?;
         entry.due = now + ttl;

@@ -265,20 +265,20 @@ impl Cluster {
         }
     }
 
-    pub fn next_event(&mut self) -> Option<ClusterEvent> {
+    pub(crate) fn next_event(&mut self) -> Option<ClusterEvent> {
         self.events.pop_front()
     }
 
-    pub fn next_transmission(&mut self) -> Option<Transmission> {
+    pub(crate) fn next_transmission(&mut self) -> Option<Transmission> {
         self.transport.transmissions.pop_front()
     }
 
-    pub fn own(&self) -> MemberId {
+    pub(crate) fn own(&self) -> MemberId {
         self.own
     }
 
     /// This member's name, rack and address.
-    pub fn record(&self) -> &Record {
+    pub(crate) fn record(&self) -> &Record {
         &self.settings.record
     }
 
@@ -287,11 +287,11 @@ impl Cluster {
         self.names.get(name).copied()
     }
 
-    pub fn members(&self) -> impl Iterator<Item = MemberView<'_>> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = MemberView<'_>> {
         self.members.iter().map(|(id, entry)| self.view(id, entry))
     }
 
-    pub fn member(&self, id: MemberId) -> Option<MemberView<'_>> {
+    pub(crate) fn member(&self, id: MemberId) -> Option<MemberView<'_>> {
         Some(self.view(id, self.members.get(id)?))
     }
 
@@ -310,21 +310,21 @@ impl Cluster {
     }
 
     /// The number of live members, including this member.
-    pub fn alive(&self) -> usize {
+    pub(crate) fn alive(&self) -> usize {
         self.members.alive()
     }
 
     /// A digest of the membership table. Members with the same view have the same digest.
-    pub fn digest(&self) -> u32 {
+    pub(crate) fn digest(&self) -> u32 {
         self.members.digests.whole()
     }
 
-    pub fn counters(&self) -> PacketCounters {
+    pub(crate) fn counters(&self) -> PacketCounters {
         self.transport.counters
     }
 
     /// Publishes an item to all members. Does nothing if the item already has this value.
-    pub fn set(&mut self, now: Time, key: &str, value: impl Into<Bytes>) -> Result<(), ItemError> {
+    pub(crate) fn set(&mut self, now: Time, key: &str, value: impl Into<Bytes>) -> Result<(), ItemError> {
         let value = value.into();
         let items = &self.members.get(self.own).expect("the local member is in the table").items;
         if items.get(key) == Some(&value) {
@@ -343,7 +343,7 @@ impl Cluster {
     }
 
     /// Removes one of this member's items.
-    pub fn remove(&mut self, now: Time, key: &str) {
+    pub(crate) fn remove(&mut self, now: Time, key: &str) {
         if self.members.get(self.own).is_some_and(|own| own.items.get(key).is_some()) {
             self.change_item(now, key, None);
         }
@@ -368,7 +368,7 @@ impl Cluster {
     }
 
     /// Joins through the member at `contact`, retrying until it responds.
-    pub fn join(&mut self, now: Time, contact: SocketAddr) {
+    pub(crate) fn join(&mut self, now: Time, contact: SocketAddr) {
         self.contacts.add(now, contact);
     }
 
@@ -379,7 +379,7 @@ impl Cluster {
 
     /// Leaves gracefully, so that the others do not treat this member as failed. This member then stops
     /// participating.
-    pub fn leave(&mut self, now: Time) {
+    pub(crate) fn leave(&mut self, now: Time) {
         if self.has_left {
             return;
         }
@@ -475,11 +475,11 @@ pub struct MemberView<'c> {
 }
 
 impl<'c> MemberView<'c> {
-    pub fn item(&self, key: &str) -> Option<&'c Bytes> {
+    pub(crate) fn item(&self, key: &str) -> Option<&'c Bytes> {
         self.entry.items.get(key)
     }
 
-    pub fn items(&self) -> impl Iterator<Item = (&'c str, &'c Bytes)> {
+    pub(crate) fn items(&self) -> impl Iterator<Item = (&'c str, &'c Bytes)> {
         self.entry.items.iter().map(|(key, value)| (&**key, value))
     }
 }

@@ -52,6 +52,7 @@ use serde_json::Value;
 
 pub(super) use self::agent::add_vitals;
 use self::blocking_queries::BlockingQueries;
+#[cfg(test)]
 pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
 pub(super) use self::description::API_VERSION;
 pub(super) use self::responses::{node_id, uuid};
@@ -115,7 +116,7 @@ impl Consul {
     }
 
     /// Returns the responses to the blocking queries that have timed out, or whose watched data has changed.
-    pub fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpResponse)> {
+    pub(crate) fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpResponse)> {
         let (mut reads, mut responses) = (Reads::default(), Vec::new());
         for (exchange, request) in self.take_due(now, directory) {
             reads.push(now, exchange, &request);

@@ -28,7 +28,7 @@ pub struct Coordinate {
 
 /// The local member's coordinate and its recent RTT samples for each probed peer.
 #[derive(Clone, Debug, Default)]
-pub struct Position {
+pub(crate) struct Position {
     coordinate: Coordinate,
     samples: SortedMap<u64, [f32; SAMPLES]>,
 }
@@ -54,10 +54,10 @@ impl Default for Coordinate {
 
 impl Coordinate {
     /// The length of an encoded coordinate.
-    pub const BYTES: usize = 4 * (DIMENSIONS + 2);
+    pub(crate) const BYTES: usize = 4 * (DIMENSIONS + 2);
 
     /// The estimated RTT to `other`, or `None` until both coordinates have been measured.
-    pub fn distance(&self, other: &Self) -> Option<Duration> {
+    pub(crate) fn distance(&self, other: &Self) -> Option<Duration> {
         let is_known = self.is_measured() && other.is_measured();
         is_known.then(|| Duration::from_secs_f32(self.seconds_to(other).clamp(0.0, SECONDS_MAX)))
     }
@@ -73,23 +73,23 @@ impl Coordinate {
 
     /// The coordinate that is assumed for a member that has not published one. Members start at the origin,
     /// and publish their coordinate once they have moved away from the origin.
-    pub const ORIGIN: Self = Self { position: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: 1.0 };
+    pub(crate) const ORIGIN: Self = Self { position: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: 1.0 };
 
     /// Whether this coordinate has a low error and is more than `seconds` away from `other`.
-    pub fn has_left(&self, other: &Self, seconds: f32) -> bool {
+    pub(crate) fn has_left(&self, other: &Self, seconds: f32) -> bool {
         let offset =
             length(&difference(&self.position, &other.position)) + (self.height - other.height).abs();
         self.error < ERROR_MAX / 2.0 && offset > seconds
     }
 
-    pub fn encode(&self, bytes: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
         for value in self.position.iter().chain([&self.height, &self.error]) {
             bytes.extend_from_slice(&value.to_be_bytes());
         }
     }
 
     /// Returns `None` if a value is out of range or not a number.
-    pub fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
         let mut values =
             bytes.chunks_exact(4).map(|part| f32::from_be_bytes(part.try_into().expect("four bytes")));
         let mut next = || values.next().filter(|value| value.abs() <= SECONDS_MAX);
@@ -107,13 +107,13 @@ impl Coordinate {
 }
 
 impl Position {
-    pub fn coordinate(&self) -> Coordinate {
+    pub(crate) fn coordinate(&self) -> Coordinate {
         self.coordinate
     }
 
     /// Updates the coordinate after a probe of `peer` has measured the RTT `time`. `theirs` is the peer's
     /// coordinate.
-    pub fn update(&mut self, peer: u64, theirs: &Coordinate, time: Duration, rng: &mut Rng) {
+    pub(crate) fn update(&mut self, peer: u64, theirs: &Coordinate, time: Duration, rng: &mut Rng) {
         let seconds = time.as_secs_f32();
         if seconds <= 0.0 || seconds > SECONDS_MAX {
             return;

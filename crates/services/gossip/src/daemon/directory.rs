@@ -37,7 +37,7 @@ use regex_lite::Regex;
 use serde::Serialize;
 
 use self::names::Names;
-pub(crate) use self::views::{Host, Instance, Name, ip, liveness, metadata};
+pub(crate) use self::views::{Host, Instance, ip, liveness, metadata};
 use super::acl::Rights;
 use super::model::{Check, Event, Member, MemberState, Problem, Service};
 
@@ -58,7 +58,7 @@ pub struct Directory {
 
 /// A part of the directory that a blocking query can watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Topic {
+pub(crate) enum Topic {
     /// The members, without their services.
     Members,
     /// One member with its services and checks.
@@ -135,7 +135,7 @@ impl Directory {
     /// Creates a directory whose indexes start at `index`. Passing the Unix time in milliseconds keeps
     /// indexes increasing across restarts, so that a client with an index from the previous run misses no
     /// change.
-    pub fn starting_at(index: u64, own: &str, overlay: &str) -> Self {
+    pub(crate) fn starting_at(index: u64, own: &str, overlay: &str) -> Self {
         let index = index.max(1);
         Self {
             own: own.to_owned(),
@@ -212,7 +212,7 @@ impl Directory {
     }
 
     /// Removes a member with its services and checks.
-    pub fn forget(&mut self, member: &str) {
+    pub(crate) fn forget(&mut self, member: &str) {
         let Some(entry) = Arc::make_mut(&mut self.entries).remove(member) else {
             return;
         };
@@ -331,12 +331,12 @@ impl Directory {
     }
 
     /// The index of the last change. Always greater than 0.
-    pub fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> u64 {
         self.index
     }
 
     /// The index of the last change to a topic.
-    pub fn index_of(&self, topic: &Topic) -> u64 {
+    pub(crate) fn index_of(&self, topic: &Topic) -> u64 {
         match topic {
             Topic::Members => self.changed.members,
             Topic::Member(name) => {

@@ -94,7 +94,7 @@ impl Dns {
 
     /// Answers a query from the clusters' directories. Returns `None` if the message is not a query and must
     /// be ignored.
-    pub fn answer(
+    pub(crate) fn answer(
         &mut self,
         overlays: &[&Directory],
         question: &[u8],

@@ -32,8 +32,10 @@ use ovid_agent::{CommandExit, CommandResult, Done, HostCommand, Work, log_thrott
 
 pub use self::coalescer::MemberChange;
 use self::coalescer::{EventCoalescer, MemberCoalescer};
+pub use self::filter::Handler;
+#[cfg(test)]
+pub use self::filter::HandlerError;
 use self::filter::Subject;
-pub use self::filter::{Handler, HandlerError};
 use super::model::{Event, Member, Query};
 
 /// One cluster's event handlers and their queued invocations.
@@ -117,7 +119,7 @@ impl Handlers {
     }
 
     /// Sets the name and the tags of this member.
-    pub fn set_own(&mut self, name: &str, tags: &BTreeMap<String, String>) {
+    pub(crate) fn set_own(&mut self, name: &str, tags: &BTreeMap<String, String>) {
         let role = tags.get("role").cloned().unwrap_or_default();
         self.own = tags.iter().map(|(tag, value)| (variable_of(tag), value.clone())).collect();
         self.own.insert("SERF_SELF_NAME".to_owned(), name.to_owned());
@@ -131,7 +133,7 @@ impl Handlers {
     }
 
     /// Reports a membership change that affects `members`, which may include the local member.
-    pub fn members(&mut self, now: Time, change: MemberChange, members: &[Member]) {
+    pub(crate) fn members(&mut self, now: Time, change: MemberChange, members: &[Member]) {
         if !self.handlers.is_empty() {
             self.members.add(now, change, members);
         }
@@ -148,12 +150,12 @@ impl Handlers {
     }
 
     /// Whether any handler matches queries with this name.
-    pub fn answers(&self, query: &str) -> bool {
+    pub(crate) fn answers(&self, query: &str) -> bool {
         self.handlers.iter().any(|handler| handler.is_for(Subject::Query(query)))
     }
 
     /// Reports a query. Responses after `deadline` are discarded.
-    pub fn query(&mut self, now: Time, query: &Query, deadline: Time) {
+    pub(crate) fn query(&mut self, now: Time, query: &Query, deadline: Time) {
         let variables =
             [("SERF_QUERY_NAME", query.name.clone()), ("SERF_QUERY_LTIME", query.number.to_string())];
         let answer = Some((query.id, deadline));
@@ -163,7 +165,7 @@ impl Handlers {
 
     /// Processes the result of a handler's command. Returns `false` if the token does not belong to the
     /// handlers.
-    pub fn computed(&mut self, now: Time, token: u64, done: Done) -> bool {
+    pub(crate) fn computed(&mut self, now: Time, token: u64, done: Done) -> bool {
         if token != self.token {
             return false;
         }

@@ -214,7 +214,7 @@ pub(crate) struct Tls {
 
 impl Probe {
     /// The value of [`Check::kind`] for this probe.
-    pub fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Ttl { .. } => "ttl",
             Self::Script { .. } => "script",
@@ -249,7 +249,7 @@ pub struct Event {
 
 /// A request that is broadcast to members, which may respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Query {
+pub(crate) struct Query {
     /// The query's id, which is the same on all members.
     pub id: u128,
     pub name: String,
@@ -339,7 +339,7 @@ pub enum MemberState {
 
 impl MemberState {
     /// Whether clients and other members treat the member as alive.
-    pub fn is_alive(self) -> bool {
+    pub(crate) fn is_alive(self) -> bool {
         matches!(self, Self::Alive | Self::Suspected)
     }
 }

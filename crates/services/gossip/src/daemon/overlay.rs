@@ -457,7 +457,7 @@ impl Overlay {
         self.directory.forget_external_node(&name);
         if let Some(service) = key.strip_prefix(SERVICE) {
             let value: Option<Service> = value.and_then(|value| serde_json::from_slice(&value).ok());
-            self.page.service_changed(now, &name, service, value.as_deref());
+            self.page.service_changed(now, &name, service, value.as_ref());
             self.directory.set_service(&name, service, value);
         } else if let Some(check) = key.strip_prefix(CHECK) {
             self.check_changed(now, &name, check, value.as_ref());

@@ -79,7 +79,7 @@ pub(super) struct Quorum {
     /// The source of session ids.
     secret: Key,
     /// The messages for this daemon's own voter.
-    to_voter: Vec<Local>,
+    pub(super) to_voter: Vec<Local>,
     /// The responses that the daemon has yet to filter or indent.
     pub(super) to_finish: Vec<LongResponse>,
     /// How strict this daemon's ACLs are. A voter announces it.
@@ -166,7 +166,7 @@ impl Quorum {
     }
 
     /// Handles a message from this daemon's own voter.
-    fn on_local(&mut self, now: Time, message: Local) {
+    pub(super) fn on_local(&mut self, now: Time, message: Local) {
         match message {
             Local::Packet { link: LOCAL, packet } => self.on_packet(now, LOCAL, packet),
             Local::Packet { link, packet } => self.links.send(link, &packet),

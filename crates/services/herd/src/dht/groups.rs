@@ -135,7 +135,7 @@ impl Dht {
     }
 
     /// Whether a group that this node lists is now visible in the directory.
-    pub fn is_listed(&self, name: &str) -> bool {
+    pub(crate) fn is_listed(&self, name: &str) -> bool {
         let listing = self.groups.listings.get(name);
         listing.is_some_and(|listing| {
             listing.is_placed && listing.records.values().all(|place| self.is_published(place))
@@ -143,7 +143,7 @@ impl Dht {
     }
 
     /// Reads the names of all groups.
-    pub fn groups(&mut self, now: Time) -> Result<Search, DhtError> {
+    pub(crate) fn groups(&mut self, now: Time) -> Result<Search, DhtError> {
         if self.groups.lists.len() >= LISTS_MAX {
             return Err(DhtError::Busy);
         }

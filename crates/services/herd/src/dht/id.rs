@@ -30,8 +30,8 @@ pub(super) struct Node {
 }
 
 impl Id {
-    pub const BITS: u32 = 256;
-    pub const ZERO: Self = Self { high: 0, low: 0 };
+    pub(crate) const BITS: u32 = 256;
+    pub(crate) const ZERO: Self = Self { high: 0, low: 0 };
 
     pub fn new(bytes: [u8; 32]) -> Self {
         let (high, low) = bytes.split_at(16);
@@ -49,14 +49,14 @@ impl Id {
         Self::new(hash.finalize().into())
     }
 
-    pub fn to_bytes(self) -> [u8; 32] {
+    pub(crate) fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
         bytes[..16].copy_from_slice(&self.high.to_be_bytes());
         bytes[16..].copy_from_slice(&self.low.to_be_bytes());
         bytes
     }
 
-    pub fn distance(self, other: Self) -> Distance {
+    pub(crate) fn distance(self, other: Self) -> Distance {
         Distance(self.high ^ other.high, self.low ^ other.low)
     }
 

@@ -63,7 +63,7 @@ impl NodeKey {
     }
 
     /// Restores a key from its seed.
-    pub fn of_seed(seed: [u8; 32]) -> Self {
+    pub(crate) fn of_seed(seed: [u8; 32]) -> Self {
         Self::of_seed_with(Scheme::Ed25519, seed)
     }
 
@@ -79,19 +79,19 @@ impl NodeKey {
         Self { scheme, seed, public, id: KeyChecker { scheme, puzzle_bits: 0 }.hash(public), pair }
     }
 
-    pub fn seed(&self) -> [u8; 32] {
+    pub(crate) fn seed(&self) -> [u8; 32] {
         self.seed
     }
 
-    pub fn public(&self) -> PublicKey {
+    pub(crate) fn public(&self) -> PublicKey {
         self.public
     }
 
-    pub fn id(&self) -> Id {
+    pub(crate) fn id(&self) -> Id {
         self.id
     }
 
-    pub fn scheme(&self) -> Scheme {
+    pub(crate) fn scheme(&self) -> Scheme {
         self.scheme
     }
 

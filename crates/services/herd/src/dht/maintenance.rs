@@ -94,7 +94,7 @@ impl Maintenance {
 
 impl Dht {
     /// Whether the node knows its neighbours, the nodes whose ids are closest to its own.
-    pub fn has_joined(&self) -> bool {
+    pub(crate) fn has_joined(&self) -> bool {
         self.maintenance.state == State::Joined
     }
 

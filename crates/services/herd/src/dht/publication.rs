@@ -49,7 +49,7 @@ const AHEAD_MS_MAX: u64 = 150_000;
 impl Dht {
     /// Publishes a value, replacing any value that this node has in this slot of the key. Once this node goes
     /// offline, the value expires within `lifetime`.
-    pub fn publish(
+    pub(crate) fn publish(
         &mut self,
         now: Time,
         key: Id,

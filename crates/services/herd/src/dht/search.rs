@@ -74,7 +74,7 @@ const REPAIRED_MAX: usize = 3;
 impl Dht {
     /// Starts a search for the values of a key. The caller should `stop` it as soon as it has found enough
     /// values.
-    pub fn find(&mut self, now: Time, key: Id) -> Result<Search, DhtError> {
+    pub(crate) fn find(&mut self, now: Time, key: Id) -> Result<Search, DhtError> {
         let search = self.new_search(WAITING_MAX)?;
         self.search(now, key, search, false);
         Ok(search)
@@ -100,7 +100,7 @@ impl Dht {
     }
 
     /// Cancels a search. It reports no further events.
-    pub fn stop(&mut self, now: Time, search: Search) {
+    pub(crate) fn stop(&mut self, now: Time, search: Search) {
         let is_this_search = |running: &Running| matches!(&running.goal, LookupGoal::Values(values) if values.search == search);
         self.waiting.retain(|running| !is_this_search(running));
         let number =

@@ -26,7 +26,7 @@ impl Traffic {
         self.bytes[work as usize] += bytes as u64;
     }
 
-    pub fn packets(&self, work: Work) -> u64 {
+    pub(crate) fn packets(&self, work: Work) -> u64 {
         self.packets[work as usize]
     }
 

@@ -234,7 +234,7 @@ impl Agent for Herd {
 }
 
 impl Herd {
-    pub fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         &self.node
     }
 
@@ -250,7 +250,7 @@ impl Herd {
     }
 
     /// Registers `watcher`, which is then called with each event of the node.
-    pub fn watch(&mut self, watcher: impl FnMut(&NodeEvent) + Send + 'static) {
+    pub(crate) fn watch(&mut self, watcher: impl FnMut(&NodeEvent) + Send + 'static) {
         self.watcher = Some(Box::new(watcher));
     }
 

@@ -230,7 +230,7 @@ impl Node {
 /// Builds the output of commands.
 impl Node {
     /// The name under which the user sees a group.
-    pub fn label(&self, id: GroupId) -> String {
+    pub(crate) fn label(&self, id: GroupId) -> String {
         let Some(group) = self.group(id) else { return String::new() };
         match group.other(self.me().identity.id()) {
             Some(other) => self.name_of(other),

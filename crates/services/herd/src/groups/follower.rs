@@ -151,27 +151,27 @@ impl Follower {
         }
     }
 
-    pub fn group(&self) -> &GroupRef {
+    pub(crate) fn group(&self) -> &GroupRef {
         &self.group
     }
 
-    pub fn id(&self) -> GroupId {
+    pub(crate) fn id(&self) -> GroupId {
         self.id
     }
 
-    pub fn history(&self) -> &History {
+    pub(crate) fn history(&self) -> &History {
         &self.history
     }
 
-    pub fn policy(&self) -> &GroupPolicy {
+    pub(crate) fn policy(&self) -> &GroupPolicy {
         &self.policy
     }
 
-    pub fn people(&self) -> &People {
+    pub(crate) fn people(&self) -> &People {
         &self.people
     }
 
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         self.counts
     }
 
@@ -181,7 +181,7 @@ impl Follower {
     }
 
     /// How many messages this node has written to the group.
-    pub fn written(&self) -> u64 {
+    pub(crate) fn written(&self) -> u64 {
         self.written
     }
 
@@ -192,7 +192,7 @@ impl Follower {
     }
 
     /// Restores the state that was stored before a restart.
-    pub fn restore(
+    pub(crate) fn restore(
         &mut self,
         at: Moment,
         me: PersonId,
@@ -209,7 +209,12 @@ impl Follower {
 
     /// Creates and signs a message. In a private group, it may be preceded by messages that distribute a new
     /// key. The caller must persist the messages and then call [`Follower::publish`] for each.
-    pub fn write(&mut self, at: Moment, me: &Me, content: &Content) -> Result<Vec<Message>, WriteError> {
+    pub(crate) fn write(
+        &mut self,
+        at: Moment,
+        me: &Me,
+        content: &Content,
+    ) -> Result<Vec<Message>, WriteError> {
         if content.text.is_empty() {
             return Err(WriteError::Empty);
         }
@@ -243,7 +248,7 @@ impl Follower {
     }
 
     /// Makes the user a member of a private group, either as its founder or as the holder of an invitation.
-    pub fn introduce(
+    pub(crate) fn introduce(
         &mut self,
         at: Moment,
         me: &Me,
@@ -296,7 +301,7 @@ impl Follower {
     }
 
     /// Broadcasts a local message and adds it to the history.
-    pub fn publish(&mut self, at: Moment, me: &Me, message: Message) {
+    pub(crate) fn publish(&mut self, at: Moment, me: &Me, message: Message) {
         self.send_to_all(&Packet::Message(message.clone()));
         // Accept the message even if the clock has been set back since it was written.
         let at = Moment { unix_ms: at.unix_ms.max(message.time_ms), ..at };
@@ -311,7 +316,7 @@ impl Follower {
     }
 
     /// Broadcasts the user's presence, for example after a change of nickname or away status.
-    pub fn announce(&mut self, at: Moment, me: &Me) {
+    pub(crate) fn announce(&mut self, at: Moment, me: &Me) {
         // A long period is fine without neighbours, because the first link triggers an announcement.
         let period = if self.repair.has_neighbours() { self.people.period() } else { PERIOD_ALONE };
         self.announce_at = at.now + period;
@@ -321,7 +326,7 @@ impl Follower {
     }
 
     /// Announces that the user is leaving.
-    pub fn leave(&mut self, at: Moment, me: &Me) {
+    pub(crate) fn leave(&mut self, at: Moment, me: &Me) {
         self.broadcast_presence(at, me, 0);
     }
 
@@ -363,7 +368,7 @@ impl Follower {
 }
 
 impl Me {
-    pub fn stream(&self) -> Stream {
+    pub(crate) fn stream(&self) -> Stream {
         Stream { author: self.identity.id(), start: self.start }
     }
 }

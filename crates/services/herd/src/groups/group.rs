@@ -26,7 +26,7 @@ use thiserror::Error;
 use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
 
-pub(crate) use self::invitation::{Invitation, InvitationError, NODES_MAX, PREFIX as INVITATION_PREFIX};
+pub(crate) use self::invitation::{Invitation, InvitationError, PREFIX as INVITATION_PREFIX};
 use super::message::GroupId;
 use super::person::{BoxKey, Identity, PersonId, to_base32};
 
@@ -97,13 +97,13 @@ impl GroupRef {
         Ok(Self { name: name.into(), access: Access::Founded })
     }
 
-    pub fn private(name: &str, founder: PersonId, salt: GroupSecret) -> Result<Self, NameError> {
+    pub(crate) fn private(name: &str, founder: PersonId, salt: GroupSecret) -> Result<Self, NameError> {
         Ok(Self { name: normalised(name)?.into(), access: Access::Private { founder, salt } })
     }
 
     /// The direct conversation between `me` and `other`. The caller must have verified that `box_key` belongs
     /// to `other`. Returns `None` if the key is invalid.
-    pub fn direct(me: &Identity, other: PersonId, box_key: BoxKey) -> Option<Self> {
+    pub(crate) fn direct(me: &Identity, other: PersonId, box_key: BoxKey) -> Option<Self> {
         let people = (me.id().min(other), me.id().max(other));
         let secret = GroupSecret(me.common_secret(box_key)?);
         Some(Self { name: "".into(), access: Access::Direct { people, secret } })
@@ -114,11 +114,11 @@ impl GroupRef {
         &self.name
     }
 
-    pub fn access(&self) -> &Access {
+    pub(crate) fn access(&self) -> &Access {
         &self.access
     }
 
-    pub fn id(&self) -> GroupId {
+    pub(crate) fn id(&self) -> GroupId {
         let mut bytes = b"ovid herd group".to_vec();
         self.put(&mut bytes);
         GroupId(Sha256::digest(&bytes).into())
@@ -140,7 +140,7 @@ impl GroupRef {
     }
 
     /// Whether this is a private group, as opposed to a public group or a direct conversation.
-    pub fn is_private(&self) -> bool {
+    pub(crate) fn is_private(&self) -> bool {
         matches!(self.access, Access::Private { .. })
     }
 

@@ -126,7 +126,7 @@ impl History {
     }
 
     /// Validates and adds a message from any source.
-    pub fn accept(&mut self, now: Time, unix_ms: u64, message: Message) -> Result<(), Refused> {
+    pub(crate) fn accept(&mut self, now: Time, unix_ms: u64, message: Message) -> Result<(), Refused> {
         self.check(unix_ms, &message)?;
         if !message.is_genuine(self.group) {
             return Err(Refused::Forged);
@@ -227,7 +227,7 @@ impl History {
     }
 
     /// Gives up on all missing messages, and shows the waiting ones in order.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         let waiting: Vec<Place> = self.all.difference(&self.shown).copied().collect();
         self.missing.clear();
         self.waiting = 0;
@@ -257,7 +257,7 @@ impl History {
     }
 
     /// Evicts the oldest messages until the history is within its limits.
-    pub fn trim(&mut self, unix_ms: u64) {
+    pub(crate) fn trim(&mut self, unix_ms: u64) {
         let oldest_ms = self.oldest_ms(unix_ms);
         while let Some(place) = self.all.first().copied() {
             let is_over = self.all.len() > self.limits.messages || self.bytes > self.limits.bytes;
@@ -347,7 +347,7 @@ impl History {
 /// Timeouts and output.
 impl History {
     /// Shows the messages whose wait has timed out, and evicts expired messages.
-    pub fn timeout(&mut self, now: Time, unix_ms: u64) {
+    pub(crate) fn timeout(&mut self, now: Time, unix_ms: u64) {
         while let Some((_, id)) =
             self.waits.front().copied().filter(|(since, _)| *since + PREDECESSOR_TIMEOUT <= now)
         {
@@ -373,7 +373,7 @@ impl History {
 
     /// The time at which [`History::timeout`] must be called next. Expired messages set no deadline, since
     /// evicting them is not urgent.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.waits.front().filter(|_| self.waiting > 0).map(|(since, _)| *since + PREDECESSOR_TIMEOUT)
     }
 
@@ -389,7 +389,7 @@ impl History {
 
     /// Loads the messages stored before a restart, without showing them again. Timestamps in the future are
     /// accepted, because the local clock may not be correct yet.
-    pub fn restore(&mut self, unix_ms: u64, messages: Vec<Message>) {
+    pub(crate) fn restore(&mut self, unix_ms: u64, messages: Vec<Message>) {
         for message in messages {
             match self.check(unix_ms, &message) {
                 Ok(()) | Err(Refused::Ahead) => {
@@ -415,7 +415,7 @@ impl History {
 impl History {
     /// The predecessors and the minimum timestamp for the next message that this node writes. Skips messages
     /// that are dated in the future, because other followers would reject a message that refers to one.
-    pub fn heads(&self, unix_ms: u64) -> (Vec<Place>, u64) {
+    pub(crate) fn heads(&self, unix_ms: u64) -> (Vec<Place>, u64) {
         let is_possible = |head: &&Place| head.time_ms <= unix_ms + AHEAD_MS_MAX;
         let heads: Vec<Place> =
             self.heads.iter().rev().filter(is_possible).take(AFTER_MAX).copied().collect();
@@ -436,15 +436,15 @@ impl History {
     }
 
     /// The number of messages that wait for a predecessor.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting
     }
 
-    pub fn fingerprint(&self) -> u64 {
+    pub(crate) fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    pub fn get(&self, id: MessageId) -> Option<&Arc<Message>> {
+    pub(crate) fn get(&self, id: MessageId) -> Option<&Arc<Message>> {
         self.held.get(&id).map(|held| &held.message)
     }
 
@@ -454,7 +454,7 @@ impl History {
     }
 
     /// The bodies of all messages.
-    pub fn bodies(&self) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = &Bytes> {
         self.messages().map(|message| &message.body)
     }
 
@@ -469,7 +469,7 @@ impl History {
     }
 
     /// The shown messages between two positions, in order.
-    pub fn range(
+    pub(crate) fn range(
         &self,
         from: Bound<Place>,
         to: Bound<Place>,
@@ -493,7 +493,7 @@ impl History {
     }
 
     /// Describes which messages are stored, and up to which positions messages have been evicted.
-    pub fn inventory(&self) -> Inventory {
+    pub(crate) fn inventory(&self) -> Inventory {
         let horizons = self.authors.iter().filter_map(|(id, author)| Some((*id, author.horizon?)));
         Inventory {
             runs: runs_of(self.held.keys().copied()),
@@ -503,7 +503,7 @@ impl History {
     }
 
     /// The messages that a follower with this inventory lacks and would accept, oldest first.
-    pub fn beyond(&self, other: &Inventory) -> Vec<&Arc<Message>> {
+    pub(crate) fn beyond(&self, other: &Inventory) -> Vec<&Arc<Message>> {
         let is_past = |place: &Place| {
             let author = other.horizons.get(&place.id.stream.author).copied();
             Some(*place) <= other.horizon || Some(*place) <= author

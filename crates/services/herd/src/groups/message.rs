@@ -107,7 +107,7 @@ impl Message {
     }
 
     /// The message's position in the group's order.
-    pub fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> Place {
         Place { time_ms: self.time_ms, id: self.id }
     }
 
@@ -135,7 +135,7 @@ pub struct Place {
 }
 
 impl Content {
-    pub fn to_bytes(&self) -> Bytes {
+    pub(crate) fn to_bytes(&self) -> Bytes {
         self.encoded().into()
     }
 

@@ -41,7 +41,7 @@ pub(crate) use self::invitations::InvitationLimits;
 pub(super) use self::invitations::Limited;
 use self::relay_users::RelayUsers;
 pub(crate) use self::status::NOT_ADMITTED;
-pub(crate) use self::status::{Connection, Delivery, Membership, StatusEvent};
+pub(crate) use self::status::{Connection, Delivery, StatusEvent};
 use self::writes::{Deferred, News};
 use super::clock::{Clock, Moment};
 use super::follower::{Me, WriteError};
@@ -325,29 +325,29 @@ impl Node {
         }
     }
 
-    pub fn me(&self) -> &Me {
+    pub(crate) fn me(&self) -> &Me {
         &self.me
     }
 
     /// The current time, corrected by the neighbours' clocks.
-    pub fn at(&self, now: Time) -> Moment {
+    pub(crate) fn at(&self, now: Time) -> Moment {
         self.clock.at(now)
     }
 
-    pub fn next_event(&mut self) -> Option<NodeEvent> {
+    pub(crate) fn next_event(&mut self) -> Option<NodeEvent> {
         self.events.pop_front()
     }
 
-    pub fn has_events(&self) -> bool {
+    pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    pub fn next_request(&mut self) -> Option<NetworkRequest> {
+    pub(crate) fn next_request(&mut self) -> Option<NetworkRequest> {
         self.requests.pop_front().or_else(|| self.members.next_request())
     }
 
     /// The number of DHT contacts.
-    pub fn contacts(&self) -> usize {
+    pub(crate) fn contacts(&self) -> usize {
         self.dht.as_ref().map_or(0, Dht::contacts)
     }
 
@@ -362,7 +362,7 @@ impl Node {
     }
 
     /// The counters for the server's status.
-    pub fn counters(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
         let sum = |of: fn(&Group) -> u64| self.groups.values().map(|group| of(group)).sum();
         vec![
             ("groups", self.groups.len() as u64),
@@ -393,7 +393,7 @@ impl Node {
 /// Users.
 impl Node {
     /// A user's display name on this node.
-    pub fn name_of(&self, person: PersonId) -> String {
+    pub(crate) fn name_of(&self, person: PersonId) -> String {
         if person == self.me.identity.id() { self.me.nick.clone() } else { self.names.shown(person) }
     }
 
@@ -405,12 +405,12 @@ impl Node {
         self.names.find(name)
     }
 
-    pub fn is_ignored(&self, person: PersonId) -> bool {
+    pub(crate) fn is_ignored(&self, person: PersonId) -> bool {
         self.ignored.contains(&person)
     }
 
     /// Hides a user's future messages, or shows them again. This is local and invisible to other nodes.
-    pub fn ignore(&mut self, person: PersonId, yes: bool) {
+    pub(crate) fn ignore(&mut self, person: PersonId, yes: bool) {
         let has_changed = if yes { self.ignored.insert(person) } else { self.ignored.remove(&person) };
         if has_changed {
             self.stored.set(format!("ignored/{person}"), yes.then(Bytes::new));
@@ -418,7 +418,7 @@ impl Node {
     }
 
     /// Changes the local user's nickname.
-    pub fn rename(&mut self, now: Time, nick: &str) -> Result<(), CommandError> {
+    pub(crate) fn rename(&mut self, now: Time, nick: &str) -> Result<(), CommandError> {
         if !super::names::is_nick(nick) {
             return Err(CommandError::Nick);
         }

@@ -46,7 +46,7 @@ const MARK_LETTERS: usize = 8;
 
 impl PersonId {
     /// A prefix of the public key, used to distinguish users with the same nickname.
-    pub fn mark(self) -> String {
+    pub(crate) fn mark(self) -> String {
         let mut text = self.to_string();
         text.truncate(MARK_LETTERS);
         text
@@ -85,7 +85,7 @@ impl FromStr for PersonId {
 
 impl Identity {
     /// Derives an identity from 32 secret bytes.
-    pub fn of_seed(seed: [u8; 32]) -> Self {
+    pub(crate) fn of_seed(seed: [u8; 32]) -> Self {
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
         let id = PersonId(pair.public_key().as_ref().try_into().expect("32 bytes"));
         let mut hash = Sha256::new_with_prefix(b"ovid herd: the key for what is encrypted");
@@ -99,11 +99,11 @@ impl Identity {
     }
 
     /// The secret seed, for storing in a key file.
-    pub fn seed(&self) -> [u8; 32] {
+    pub(crate) fn seed(&self) -> [u8; 32] {
         self.seed
     }
 
-    pub fn id(&self) -> PersonId {
+    pub(crate) fn id(&self) -> PersonId {
         self.id
     }
 
@@ -111,7 +111,7 @@ impl Identity {
         BoxKey(PublicKey::from(&self.box_secret).to_bytes())
     }
 
-    pub fn sign(&self, message: &[u8]) -> Signature {
+    pub(crate) fn sign(&self, message: &[u8]) -> Signature {
         self.pair.sign(message).as_ref().try_into().expect("64 bytes")
     }
 

@@ -41,7 +41,9 @@ use thiserror::Error;
 pub(super) use self::admission::Revocations;
 pub(crate) use self::changes::{MEMBERS_MAX, PolicyError};
 use self::setting::Register;
-pub(crate) use self::setting::{FOR_GOOD, NICK_BYTES_MAX, PolicyChange, Setting, TOPIC_BYTES_MAX, Ticket};
+#[cfg(test)]
+pub(crate) use self::setting::Ticket;
+pub(crate) use self::setting::{FOR_GOOD, NICK_BYTES_MAX, PolicyChange, Setting, TOPIC_BYTES_MAX};
 use self::view::View;
 use super::group::{Access, GroupRef};
 use super::message::{GroupId, Place};
@@ -168,11 +170,11 @@ impl GroupPolicy {
         Self { id: group.id(), group, view: View::of(founder, &settings), settings, topics: SortedMap::new() }
     }
 
-    pub fn group(&self) -> &GroupRef {
+    pub(crate) fn group(&self) -> &GroupRef {
         &self.group
     }
 
-    pub fn accept(&mut self, setting: Setting, now_ms: u64) -> Result<Changes, Refused> {
+    pub(crate) fn accept(&mut self, setting: Setting, now_ms: u64) -> Result<Changes, Refused> {
         let (register, author) = (setting.ruling.register(), setting.author);
         if !self.store(setting, now_ms)? {
             return Ok(Changes::default());
@@ -183,7 +185,7 @@ impl GroupPolicy {
     }
 
     /// Accepts a batch of settings, which is faster than accepting them one by one. Skips rejected settings.
-    pub fn merge(&mut self, settings: impl IntoIterator<Item = Setting>, now_ms: u64) -> Changes {
+    pub(crate) fn merge(&mut self, settings: impl IntoIterator<Item = Setting>, now_ms: u64) -> Changes {
         let before = self.fingerprint();
         for setting in settings {
             let _ = self.store(setting, now_ms);
@@ -205,7 +207,7 @@ impl GroupPolicy {
     }
 
     /// The valid settings, in an order in which another follower can accept them one by one.
-    pub fn settings(&self) -> impl Iterator<Item = &Setting> {
+    pub(crate) fn settings(&self) -> impl Iterator<Item = &Setting> {
         self.effective_settings().map(|stored| &stored.setting)
     }
 
@@ -228,7 +230,7 @@ impl GroupPolicy {
     }
 
     /// A hash of the valid settings, which followers compare to detect differences.
-    pub fn fingerprint(&self) -> u64 {
+    pub(crate) fn fingerprint(&self) -> u64 {
         self.effective_settings().fold(0, |sum, stored| {
             let part = stored.hash.first_chunk().expect("a hash has 32 bytes");
             sum.wrapping_add(u64::from_be_bytes(*part))
@@ -236,7 +238,7 @@ impl GroupPolicy {
     }
 
     /// The topic, or an empty string if there is none.
-    pub fn topic(&self) -> &str {
+    pub(crate) fn topic(&self) -> &str {
         self.view.topic.as_ref().map_or("", |(_, topic)| topic)
     }
 
@@ -273,7 +275,7 @@ impl GroupPolicy {
         self.view.can_moderate(person)
     }
 
-    pub fn role(&self, person: PersonId) -> Role {
+    pub(crate) fn role(&self, person: PersonId) -> Role {
         let is_member = match self.group.access() {
             Access::Open => true,
             Access::Founded => !self.view.is_removed(person),
@@ -306,12 +308,12 @@ impl GroupPolicy {
         self.view.could_write(person, time_ms) && !(is_public && self.is_removed(person))
     }
 
-    pub fn is_removed(&self, person: PersonId) -> bool {
+    pub(crate) fn is_removed(&self, person: PersonId) -> bool {
         self.view.is_removed(person)
     }
 
     /// The members of a private group whose encryption keys are known.
-    pub fn members(&self) -> &BTreeMap<PersonId, Member> {
+    pub(crate) fn members(&self) -> &BTreeMap<PersonId, Member> {
         &self.view.members
     }
 

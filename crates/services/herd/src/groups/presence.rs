@@ -101,7 +101,7 @@ impl Presence {
 
 impl People {
     /// Whether accepting this presence would change anything. Does not check the signature.
-    pub fn is_new(&self, unix_ms: u64, presence: &Presence) -> bool {
+    pub(crate) fn is_new(&self, unix_ms: u64, presence: &Presence) -> bool {
         let known = self.people.get(&presence.from.author);
         let last = known.and_then(|person| person.nodes.get(&presence.from.start));
         presence.time_ms <= unix_ms + AHEAD_MS_MAX
@@ -111,7 +111,7 @@ impl People {
     }
 
     /// Applies a presence. The caller must have checked that it [is new](Self::is_new) and authentic.
-    pub fn accept(&mut self, unix_ms: u64, presence: Presence) -> Option<Change> {
+    pub(crate) fn accept(&mut self, unix_ms: u64, presence: Presence) -> Option<Change> {
         let id = presence.from.author;
         if self.people.len() >= PEOPLE_MAX && !self.people.contains_key(&id) {
             self.not_listed += 1;
@@ -145,7 +145,7 @@ impl People {
     }
 
     /// Marks the users whose presences have expired as offline.
-    pub fn expire(&mut self, unix_ms: u64) -> Vec<Change> {
+    pub(crate) fn expire(&mut self, unix_ms: u64) -> Vec<Change> {
         let mut left = Vec::new();
         for (id, person) in &mut self.people {
             if person.is_online && !person.is_there(unix_ms) {
@@ -162,11 +162,11 @@ impl People {
     }
 
     /// The online users.
-    pub fn online(&self) -> impl Iterator<Item = (PersonId, &Person)> {
+    pub(crate) fn online(&self) -> impl Iterator<Item = (PersonId, &Person)> {
         self.people.iter().filter(|(_, person)| person.is_online).map(|(id, person)| (*id, person))
     }
 
-    pub fn get(&self, id: PersonId) -> Option<&Person> {
+    pub(crate) fn get(&self, id: PersonId) -> Option<&Person> {
         self.people.get(&id)
     }
 
@@ -177,7 +177,7 @@ impl People {
     }
 
     /// How often a node renews its presence.
-    pub fn period(&self) -> Duration {
+    pub(crate) fn period(&self) -> Duration {
         PERIOD.max(Duration::from_secs((self.people.len() / ANNOUNCEMENTS_PER_SECOND) as u64))
     }
 }

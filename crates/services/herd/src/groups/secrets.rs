@@ -17,7 +17,7 @@ impl Secrets {
         Self { seed, given: 0 }
     }
 
-    pub fn fresh(&mut self) -> [u8; 32] {
+    pub(crate) fn fresh(&mut self) -> [u8; 32] {
         self.given += 1;
         let mut hash = Sha256::new_with_prefix(b"ovid herd secret");
         hash.update(self.seed);

@@ -51,8 +51,6 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    pub(crate) const PORT: u16 = 8888;
-
     /// Creates a control port that listens at `at`. `port` identifies it within the agent, and must not be
     /// used for anything else.
     pub(crate) fn new(port: PortId, at: SocketAddr) -> Self {

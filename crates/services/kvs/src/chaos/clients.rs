@@ -18,13 +18,10 @@ use ovid_testbed::chaos::Options;
 use ovid_testbed::chaos::workers::Workers;
 
 use super::grid::Grid;
-use super::recorder::{Event, Step};
+use super::recorder::Event;
 use crate::http_client::Connection;
 use crate::refusals::Refusals;
 use crate::workload::{Call, HttpUser};
-
-/// Records a step, and returns whether the recorder still runs.
-type Record = Arc<dyn Fn(Step) -> bool + Send + Sync>;
 
 /// The threads of all clients.
 #[derive(Debug)]
@@ -33,23 +30,13 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Connects and starts all clients. They report their operations to `events`.
-    pub(crate) fn start(grid: &Grid, options: &Options, events: &Sender<Event>) -> anyhow::Result<Self> {
-        let events = events.clone();
-        let record = move |step| match step {
-            Step::Event(event) => events.send(event).is_ok(),
-            Step::Called { .. } => unreachable!("without ports, there are only text commands"),
-        };
-        Self::start_with(grid, options, Arc::new(record), &[], 0, &Arc::default())
-    }
-
-    /// Like [`Clients::start`]. `ports` are the HTTP client ports. Values in text commands are padded by
-    /// `padding_bytes`, and every reply is also recorded in `refusals`.
+    /// Connects and starts all clients. `ports` are the HTTP client ports. Values in text commands are padded
+    /// by `padding_bytes`, and every reply is also recorded in `refusals`.
     #[expect(clippy::needless_pass_by_value, reason = "the recorder ends when the last clone is dropped")]
-    pub(super) fn start_with(
+    pub(super) fn start(
         grid: &Grid,
         options: &Options,
-        record: Record,
+        events: Sender<Event>,
         ports: &[SocketAddr],
         padding_bytes: usize,
         refusals: &Arc<Mutex<Refusals>>,
@@ -72,7 +59,7 @@ impl Clients {
                     ports: ports.iter().map(|at| (*at, None)).collect(),
                     user: HttpUser::default(),
                 }),
-                record: Arc::clone(&record),
+                events: events.clone(),
                 refusals: Arc::clone(refusals),
             };
             workers.spawn(&format!("client {number}"), |ending| client.work(ending))?;
@@ -100,7 +87,7 @@ struct Client {
     padding: String,
     /// If set, the client uses this instead of `session`.
     http: Option<Http>,
-    record: Record,
+    events: Sender<Event>,
     refusals: Arc<Mutex<Refusals>>,
 }
 
@@ -177,7 +164,7 @@ impl Client {
         {
             return Ok(None);
         }
-        self.record(Step::called(self.number, key, call, Instant::now()))?;
+        self.record(Event::Called { client: self.number, key, call, at: Instant::now() })?;
         let answer = if let Some(http) = &mut self.http {
             http.ask(command)
         } else {
@@ -190,16 +177,12 @@ impl Client {
         let output = RegisterOutput::of_answer(&answer);
         let known = output.is_some() || answer.starts_with("unknown ") || answer.starts_with("error ");
         ensure!(known, "unexpected response {answer:?} to {command:?}");
-        self.record(Step::Event(Event::Returned {
-            client: self.number,
-            output: output.clone(),
-            at: Instant::now(),
-        }))?;
+        self.record(Event::Returned { client: self.number, output: output.clone(), at: Instant::now() })?;
         Ok(output)
     }
 
-    fn record(&self, step: Step) -> anyhow::Result<()> {
-        ensure!((self.record)(step), "the recorder's thread exited unexpectedly");
+    fn record(&self, event: Event) -> anyhow::Result<()> {
+        ensure!(self.events.send(event).is_ok(), "the recorder's thread exited unexpectedly");
         Ok(())
     }
 }

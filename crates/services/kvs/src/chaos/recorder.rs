@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use crossbeam_channel::{Sender, bounded};
 use ovid_agent::sorted::SortedMap;
-use ovid_sim::linear::{CallId, History, RegisterInput, RegisterOutput, Verdict};
+use ovid_sim::linear::{CallId, History, RegisterOutput, Verdict};
 use ovid_testbed::chaos::members::spread;
 
 use crate::workload::{Call, CasRegister};
@@ -14,10 +14,9 @@ use crate::workload::{Call, CasRegister};
 /// The invocation or completion of an operation. A client reports the invocation before it sends the command,
 /// and reports the completion after it has received the response. The order of events in the channel is
 /// therefore consistent with real time.
-#[derive(Debug)]
 pub(crate) enum Event {
     /// A client is about to send a command.
-    Called { client: usize, key: String, input: RegisterInput, at: Instant },
+    Called { client: usize, key: String, call: Call, at: Instant },
     /// A client has received the response.
     Returned {
         client: usize,
@@ -25,21 +24,6 @@ pub(crate) enum Event {
         output: Option<RegisterOutput>,
         at: Instant,
     },
-}
-
-/// An [`Event`], or the invocation of an operation that exists only over HTTP, such as compare-and-swap.
-pub(super) enum Step {
-    Event(Event),
-    Called { client: usize, key: String, call: Call, at: Instant },
-}
-
-impl Step {
-    pub(super) fn called(client: usize, key: String, call: Call, at: Instant) -> Self {
-        match call {
-            Call::Register(input) => Self::Event(Event::Called { client, key, input, at }),
-            call => Self::Called { client, key, call, at },
-        }
-    }
 }
 
 /// The statistics and violations of a run.
@@ -86,14 +70,10 @@ struct Operations {
 impl Recorder {
     /// Starts a recorder. Also returns the channel on which clients report their events.
     pub(crate) fn open() -> anyhow::Result<(Self, Sender<Event>)> {
-        Self::open_with(Step::Event)
-    }
-
-    pub(super) fn open_with<E: Send + 'static>(step_of: fn(E) -> Step) -> anyhow::Result<(Self, Sender<E>)> {
         let (sender, events) = bounded(EVENTS_MAX);
         let thread = thread::Builder::new()
             .name("recorder".into())
-            .spawn(move || Operations::record_all(events.iter().map(step_of)))
+            .spawn(move || Operations::record_all(events.iter()))
             .context("cannot start the recorder's thread")?;
         Ok((Self { thread }, sender))
     }
@@ -108,23 +88,20 @@ impl Recorder {
 }
 
 impl Operations {
-    fn record_all(steps: impl Iterator<Item = Step>) -> Self {
+    fn record_all(events: impl Iterator<Item = Event>) -> Self {
         let mut operations = Self::default();
-        steps.for_each(|step| operations.record(step));
+        events.for_each(|event| operations.record(event));
         operations
     }
 
-    fn record(&mut self, step: Step) {
-        match step {
-            Step::Event(Event::Called { client, key, input, at }) => {
-                self.record(Step::Called { client, key, call: Call::Register(input), at });
-            }
-            Step::Called { client, key, call, at } => {
+    fn record(&mut self, event: Event) {
+        match event {
+            Event::Called { client, key, call, at } => {
                 let call = self.keys.entry(key.clone()).or_default().ask(call);
                 self.open.insert(client, (key, call, at));
                 self.last_answer.get_or_insert(at);
             }
-            Step::Event(Event::Returned { client, output, at }) => {
+            Event::Returned { client, output, at } => {
                 let Some((key, call, asked)) = self.open.remove(&client) else { return };
                 let Some(output) = output else {
                     self.unknown += 1;
@@ -179,9 +156,9 @@ mod tests {
         let at = Instant::now();
         for &(client, asked, answer) in script {
             let (key, call) = Call::of_command(asked).expect("a command");
-            operations.record(Step::called(client, key, call, at));
+            operations.record(Event::Called { client, key, call, at });
             let output = answer.and_then(RegisterOutput::of_answer);
-            operations.record(Step::Event(Event::Returned { client, output, at }));
+            operations.record(Event::Returned { client, output, at });
         }
         operations.into_findings()
     }

@@ -107,7 +107,7 @@ impl Client {
     }
 
     /// The writes that this client has issued or read.
-    pub fn seen(&self) -> Version {
+    pub(crate) fn seen(&self) -> Version {
         self.seen.values().fold(Version::default(), |mut all, version| {
             all.merge(version);
             all

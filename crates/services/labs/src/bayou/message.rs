@@ -38,13 +38,13 @@ pub struct Connection([u64; 2]);
 
 impl Connection {
     /// Whether the servers are connected.
-    pub fn is_up(self) -> bool {
+    pub(crate) fn is_up(self) -> bool {
         self.0.iter().any(|number| number % 2 == 1)
     }
 
     /// Returns the state after a `createConn` (`up`) or `breakConn` at one end.
     #[must_use]
-    pub fn switch(mut self, up: bool, at_greater_id: bool) -> Self {
+    pub(crate) fn switch(mut self, up: bool, at_greater_id: bool) -> Self {
         if up {
             let number = &mut self.0[usize::from(at_greater_id)];
             *number = number.saturating_add(1) | 1;
@@ -56,7 +56,7 @@ impl Connection {
 
     /// Merges two states, keeping the newer counter for each end.
     #[must_use]
-    pub fn merge(self, other: Self) -> Self {
+    pub(crate) fn merge(self, other: Self) -> Self {
         Self([self.0[0].max(other.0[0]), self.0[1].max(other.0[1])])
     }
 }

@@ -61,7 +61,7 @@ impl Version {
     }
 
     /// Whether the vector covers a write.
-    pub fn has(&self, stamp: Stamp) -> bool {
+    pub(crate) fn has(&self, stamp: Stamp) -> bool {
         self.0.get(&stamp.server).is_some_and(|&time| time >= stamp.time)
     }
 
@@ -71,12 +71,12 @@ impl Version {
     }
 
     /// Whether the vector dominates `other`.
-    pub fn has_all(&self, other: &Self) -> bool {
+    pub(crate) fn has_all(&self, other: &Self) -> bool {
         other.0.iter().all(|(&server, &time)| self.has(Stamp { time, server }))
     }
 
     /// Adds all writes of `other`.
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         other.0.iter().for_each(|(&server, &time)| self.add(Stamp { time, server }));
     }
 
@@ -134,7 +134,7 @@ pub struct Writes {
 
 impl Writes {
     /// Accepts a new write at `server`. The write is ordered last, so no rollback is needed.
-    pub fn accept(&mut self, server: u32, after: Version, change: Change) -> Stamp {
+    pub(crate) fn accept(&mut self, server: u32, after: Version, change: Change) -> Stamp {
         let time = self.version.latest().max(after.latest()).saturating_add(1);
         let stamp = Stamp { time, server };
         let write = Write { stamp, after, change };
@@ -145,7 +145,7 @@ impl Writes {
     }
 
     /// Adds writes from another server. The caller must then call [`redo`](Self::redo).
-    pub fn learn(&mut self, missing: Missing) {
+    pub(crate) fn learn(&mut self, missing: Missing) {
         if missing.after > self.committed.len() {
             return; // There is a gap. The other server will send what is missing.
         }
@@ -164,7 +164,7 @@ impl Writes {
     /// Commits the tentative writes that satisfy `may`, in stamp order. A write stays tentative if one of its
     /// dependencies is missing or uncommitted. It also stays tentative if an earlier write of the same server
     /// is uncommitted, because version vectors require each server's writes to be committed in order.
-    pub fn commit_all(&mut self, may: impl Fn(&Write) -> bool) {
+    pub(crate) fn commit_all(&mut self, may: impl Fn(&Write) -> bool) {
         let mut waiting: Vec<Stamp> = Vec::new();
         for write in self.tentative.values().cloned().collect::<Vec<_>>() {
             let comes_after =
@@ -198,7 +198,7 @@ impl Writes {
     }
 
     /// Returns the writes that a server with progress `theirs` lacks, or `None` if it is up to date.
-    pub fn missing(&self, theirs: &Progress) -> Option<Missing> {
+    pub(crate) fn missing(&self, theirs: &Progress) -> Option<Missing> {
         let committed: Vec<Write> =
             self.committed.iter().skip(theirs.committed).take(WRITES_MAX).cloned().collect();
         let tentative = self.tentative.values().filter(|write| !theirs.version.has(write.stamp));
@@ -208,19 +208,19 @@ impl Writes {
     }
 
     /// Summarizes this log for anti-entropy.
-    pub fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Progress {
         Progress { committed: self.committed.len(), version: self.version.clone() }
     }
 
     /// The version vector of all writes, committed or tentative.
-    pub fn version(&self) -> &Version {
+    pub(crate) fn version(&self) -> &Version {
         &self.version
     }
 
     /// The primary as known to this server. If that is another server, the answer may be out of date. If it
     /// is this server, the answer is always right, and this server has all earlier commits, because the
     /// previous primary committed nothing after naming its successor.
-    pub fn primary(&self) -> u32 {
+    pub(crate) fn primary(&self) -> u32 {
         self.primary
     }
 
@@ -231,7 +231,7 @@ impl Writes {
     }
 
     /// The committed writes, in commit order.
-    pub fn committed(&self) -> &[Write] {
+    pub(crate) fn committed(&self) -> &[Write] {
         &self.committed
     }
 

@@ -5,22 +5,22 @@ use super::{Commit, Role};
 
 impl Commit {
     /// The durable state, or `None` while a log write is in progress.
-    pub fn logged(&self) -> Option<&State> {
+    pub(crate) fn logged(&self) -> Option<&State> {
         (!self.driver.is_writing()).then_some(&self.state)
     }
 
     /// Whether this server is the coordinator and has completed its takeover.
-    pub fn coordinates(&self) -> bool {
+    pub(crate) fn coordinates(&self) -> bool {
         !matches!(self.role, Role::Participant | Role::Elected(_))
     }
 
     /// Whether this server has joined a group since startup.
-    pub fn works(&self) -> bool {
+    pub(crate) fn works(&self) -> bool {
         self.operational
     }
 
     /// Whether a crash command from the master may still be pending.
-    pub fn may_crash(&self) -> bool {
+    pub(crate) fn may_crash(&self) -> bool {
         self.crash.is_some() || self.driver.is_busy()
     }
 
@@ -30,7 +30,7 @@ impl Commit {
     }
 
     /// The last change on which this server voted no.
-    pub fn refused(&self) -> Option<&Change> {
+    pub(crate) fn refused(&self) -> Option<&Change> {
         self.refused.as_ref()
     }
 }

@@ -22,9 +22,9 @@ pub enum ReplicatedMessage<L, S> {
 }
 
 impl<L, S> ReplicatedMessage<L, S> {
-    /// The response to the `Hello` of a member that supports more than the sender's feature `level`. The enum
-    /// is released and exhaustive, so this is a `Hello` with a reserved `life`. It has its own tag on the
-    /// wire, which keeps older versions from taking it for a handshake.
+    /// The response to the `Hello` of a member that supports more than the sender's feature `level`. It is a
+    /// `Hello` with a reserved `life`, and has its own tag on the wire, which keeps older versions from
+    /// taking it for a handshake.
     pub(super) fn schema(level: u8, schema: String) -> Self {
         Self::Hello { name: schema, life: SCHEMA_LIFE | u64::from(level), answer: true }
     }

@@ -85,7 +85,7 @@ impl<I: Id> HyParView<I> {
     }
 
     /// The name of this node's island, or `None` if island detection is disabled.
-    pub fn island(&self) -> Option<Island<I>> {
+    pub(crate) fn island(&self) -> Option<Island<I>> {
         self.islands.as_ref().map(|islands| islands.name)
     }
 

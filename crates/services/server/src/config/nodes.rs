@@ -98,11 +98,6 @@ pub struct ChatNode {
 }
 
 /// Parses and validates a node file. On failure, returns all errors in source order.
-pub(crate) fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
-    read_nodes_file(text, format).map(|file| file.nodes)
-}
-
-/// Like [`read_nodes`], but also returns the archive, log, backup and account settings.
 pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Finding>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let line_index = LineIndex::new(text);
@@ -282,6 +277,10 @@ mod tests {
 
     use super::*;
     use crate::config::read;
+
+    fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
+        read_nodes_file(text, format).map(|file| file.nodes)
+    }
 
     const EAST: &str = r#"{
         "groupTag": "east", "secret": "sesame",

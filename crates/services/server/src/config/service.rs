@@ -29,7 +29,8 @@ use ovid_log::front::SHARDS_MAX;
 use ovid_log::replicated::Goal;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::changes::{Reported, Shards};
+pub use self::changes::Reported;
+pub use self::changes::Shards;
 pub(super) use self::expand::expand;
 use self::placement::placement;
 use super::errors::ErrorList;

@@ -186,6 +186,7 @@ impl Resolver {
 
 impl Reactor {
     /// Replaces the system resolver with `look_up`.
+    #[cfg(test)]
     pub(crate) fn look_up_by(&mut self, look_up: LookUp) {
         self.names.look_up = look_up;
     }

@@ -26,7 +26,7 @@ impl Master {
     }
 
     /// Like [`Master::connect`], for any address.
-    pub fn connect_to(address: SocketAddr) -> io::Result<Self> {
+    pub(crate) fn connect_to(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_millis(250)))?;

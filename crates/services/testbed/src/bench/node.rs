@@ -7,10 +7,8 @@ use anyhow::Context;
 /// The id and the ports of a baseline server.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
-    /// The server's id, from 0 to `n - 1`.
+    /// The server's id, counted from 0.
     pub id: usize,
-    /// The total number of servers.
-    pub n: usize,
     /// The port on which the server accepts commands from its master.
     pub port: u16,
     /// Server `i` listens for other servers on this port plus `i`.

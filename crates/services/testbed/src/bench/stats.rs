@@ -47,22 +47,22 @@ pub fn as_f64(count: u64) -> f64 {
 
 /// A small seeded random number generator (`SplitMix64`) that makes benchmark runs repeatable.
 #[derive(Debug)]
-pub struct Shuffle(u64);
+pub(crate) struct Shuffle(u64);
 
 impl Shuffle {
     /// Creates a generator from a seed.
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// A random number below `limit`, which must not be zero.
-    pub fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN_RATIO);
         scramble(self.0) % limit
     }
 
     /// Shuffles the items in place.
-    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for index in (1..items.len()).rev() {
             let other = usize::try_from(self.below(index as u64 + 1)).expect("an index fits in usize");
             items.swap(index, other);

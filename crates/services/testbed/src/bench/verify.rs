@@ -35,7 +35,7 @@ fn push_decimal(to: &mut Vec<u8>, value: u64, digits: usize) {
 
 /// The expected contents of a log.
 #[derive(Debug, Clone)]
-pub struct Expected {
+pub(crate) struct Expected {
     /// How many messages each sender sent, by id.
     pub counts: Vec<u64>,
     /// The length of each message.
@@ -44,18 +44,18 @@ pub struct Expected {
 
 impl Expected {
     /// The total number of messages from all senders.
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.counts.iter().sum()
     }
 
     /// The length of a comma-separated log of `count` messages.
-    pub fn log_bytes(&self, count: u64) -> u64 {
+    pub(crate) fn log_bytes(&self, count: u64) -> u64 {
         (count * (self.bytes as u64 + 1)).saturating_sub(1)
     }
 
     /// Checks that a log has every sender's messages in the order sent, with no losses, duplicates or extra
     /// messages.
-    pub fn check(&self, log: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn check(&self, log: &[u8]) -> anyhow::Result<()> {
         let mut next = vec![0; self.counts.len()];
         let messages = if log.is_empty() { None } else { Some(log.split(|&byte| byte == b',')) };
         for (place, message) in messages.into_iter().flatten().enumerate() {

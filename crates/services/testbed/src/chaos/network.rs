@@ -75,6 +75,7 @@ impl Network {
 /// Network partitions and address changes.
 impl Network {
     /// Adds a second bridge, which serves as the other side of a partition ([`Network::split_off`]).
+    #[expect(clippy::unused_self, reason = "the network must exist")]
     pub(crate) fn add_other_side(&self) -> anyhow::Result<()> {
         ip(&["link", "add", OTHER_SIDE, "type", "bridge"])?;
         ip(&["link", "set", OTHER_SIDE, "up"])
@@ -91,6 +92,7 @@ impl Network {
     }
 
     /// Replaces a server's address with `Network::host(number)`, and adds a default route.
+    #[expect(clippy::unused_self, reason = "the network must exist")]
     pub(crate) fn set_address(&self, server: usize, number: usize) -> anyhow::Result<()> {
         let (name, address) = (name_of(server), Self::host(number));
         ip(&["-n", &name, "address", "flush", "dev", "eth0"])?;

@@ -25,7 +25,9 @@ const BASELINES: [SystemName; 2] = [SystemName::Bare, SystemName::Naive];
 pub struct NodeArgs {
     kind: baseline::Kind,
     id: usize,
-    n: usize,
+    // A benchmark passes the number of servers to every program that it measures.
+    #[arg(value_name = "N")]
+    _n: usize,
     port: u16,
     #[arg(long, default_value_t = 3000)]
     link_base: u16,
@@ -217,7 +219,7 @@ impl IdleArgs {
 
 impl NodeArgs {
     pub fn run(self) -> anyhow::Result<ExitCode> {
-        let node = node::Node { id: self.id, n: self.n, port: self.port, link_base: self.link_base };
+        let node = node::Node { id: self.id, port: self.port, link_base: self.link_base };
         baseline::run(self.kind, &node).map(|()| ExitCode::SUCCESS)
     }
 }

@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// Closes the connection and stays disconnected.
-    pub fn disconnect(&mut self, now: Time) {
+    pub(crate) fn disconnect(&mut self, now: Time) {
         self.now = now;
         if self.is_logged_in() {
             self.acknowledge_all();
@@ -113,19 +113,9 @@ impl Client {
         self.hang_up();
     }
 
-    /// Adds servers that discovery has found.
-    pub(crate) fn discovered(&mut self, now: Time, servers: &[SocketAddr]) {
-        self.now = now;
-        self.add_servers(servers.iter().copied());
-        if matches!(self.link, Link::Waiting { .. }) {
-            self.dial_next();
-        }
-        self.flush();
-    }
-
     /// Reports a successful dial. Returns whether the connection is still wanted; if not, the host must close
     /// it.
-    pub fn opened(&mut self, now: Time, dialled: u64) -> bool {
+    pub(crate) fn opened(&mut self, now: Time, dialled: u64) -> bool {
         self.now = now;
         let Link::Dialling { dial, server, .. } = self.link else { return false };
         if dial != dialled {
@@ -142,11 +132,11 @@ impl Client {
     }
 
     /// Reports a failed dial.
-    pub fn unreachable(&mut self, now: Time, dial: u64) {
+    pub(crate) fn unreachable(&mut self, now: Time, dial: u64) {
         self.closed(now, dial);
     }
 
-    pub fn closed(&mut self, now: Time, dial: u64) {
+    pub(crate) fn closed(&mut self, now: Time, dial: u64) {
         self.now = now;
         if self.link.dial() == Some(dial) {
             self.connection_lost();

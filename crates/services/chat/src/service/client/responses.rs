@@ -13,7 +13,7 @@ use crate::proto::{ErrorCode, Message, MessagesResponse, ReadBy, Response, Route
 
 impl Client {
     /// Handles frames received on a connection. The caller has removed their length prefixes.
-    pub fn frames<'f>(&mut self, now: Time, dial: u64, frames: impl Iterator<Item = &'f [u8]>) {
+    pub(crate) fn frames<'f>(&mut self, now: Time, dial: u64, frames: impl Iterator<Item = &'f [u8]>) {
         self.now = now;
         for frame in frames {
             if self.link.dial() != Some(dial) {

@@ -236,13 +236,13 @@ impl Feed {
         Ok(())
     }
 
-    pub(super) fn propose(&self, record: Record, out: &mut Outbox<MessengerMessage>) {
+    pub(super) fn propose(&self, record: &Record, out: &mut Outbox<MessengerMessage>) {
         self.send(Request::Propose { record: record.encode().into() }, out);
     }
 
     /// Proposes a command that no client is waiting for.
     pub(super) fn propose_own(&self, command: ShardCommand, out: &mut Outbox<MessengerMessage>) {
-        self.propose(Record { life: 0, number: 0, at_ms: 0, change: Command::Shard(command).into() }, out);
+        self.propose(&Record { life: 0, number: 0, at_ms: 0, change: Command::Shard(command).into() }, out);
     }
 
     /// Proposes updates for the first few copies that lag behind the directory.

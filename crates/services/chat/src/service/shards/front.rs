@@ -484,7 +484,7 @@ impl ShardFront {
                     if record.life != self.life {
                         // The router need not track the `Operator`'s proposals, because its callers resend a
                         // command that gets no response.
-                        self.feeds[0].propose(record, out);
+                        self.feeds[0].propose(&record, out);
                         continue;
                     }
                     if let Some(conn) = front.proposer(record.number) {
@@ -498,7 +498,7 @@ impl ShardFront {
                     };
                     let shard = marks.first().map_or(0, |(_, place)| view.shard_of(place.conversation));
                     self.router.add_sent(now, record.number, shard);
-                    self.feeds[shard].propose(record, out);
+                    self.feeds[shard].propose(&record, out);
                 }
                 Output::Barrier { token } => self.barriers.push_back((self.round + 1, token)),
                 output => out.push(output),

@@ -223,7 +223,7 @@ impl Router {
                 lane.in_flight += 1;
                 lane.last = Some((track, numbered(&record.change)));
                 self.sent.insert(record.number, Sent { lane: Some(conn), shard, bytes, until, group });
-                feeds[shard].propose(Record { change, ..record }, out);
+                feeds[shard].propose(&Record { change, ..record }, out);
                 return true;
             }
             Step::Answer(outcome) if before.is_none() => {

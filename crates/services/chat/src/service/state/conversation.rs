@@ -66,7 +66,7 @@ impl Conversation {
     }
 
     /// The time at which the last message was accepted, in milliseconds since 1970 (UTC).
-    pub fn time_ms(&self) -> u64 {
+    pub(crate) fn time_ms(&self) -> u64 {
         self.time_ms
     }
 
@@ -82,7 +82,7 @@ impl Conversation {
         self.members.iter().map(|member| member.user)
     }
 
-    pub fn is_member(&self, user: UserId) -> bool {
+    pub(crate) fn is_member(&self, user: UserId) -> bool {
         self.member(user).is_some()
     }
 

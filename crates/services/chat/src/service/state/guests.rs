@@ -18,7 +18,7 @@ encoded! { struct Home { cluster, user } }
 
 impl State {
     /// The home account of a user who is a guest.
-    pub fn home(&self, user: UserId) -> Option<&Home> {
+    pub(crate) fn home(&self, user: UserId) -> Option<&Home> {
         self.homes.get(&user)
     }
 

@@ -165,7 +165,7 @@ impl Import {
 
 impl State {
     /// Returns a function that gives the user's import progress for a conversation of the cluster `from`.
-    pub fn imported(&self, user: UserId, from: &Origin) -> impl Fn(ConversationId) -> Progress {
+    pub(crate) fn imported(&self, user: UserId, from: &Origin) -> impl Fn(ConversationId) -> Progress {
         let source = Source::of(from);
         move |there| {
             let import = self.imports.get(&(user, source.clone(), there));

@@ -153,7 +153,7 @@ impl State {
     /// Replaces the whole state with a snapshot from this server or another. The rows arrive in parts, sorted
     /// by key. An error means that the rows are damaged or have an unknown format, and the state must not be
     /// used.
-    pub fn restore(&mut self, rows: &[Row], first: bool, last: bool) -> Result<(), WireError> {
+    pub(crate) fn restore(&mut self, rows: &[Row], first: bool, last: bool) -> Result<(), WireError> {
         if first {
             *self = Self::new();
         }

@@ -142,7 +142,7 @@ impl State {
     }
 
     /// The zero-based index of the shard that stores a conversation's messages.
-    pub fn shard_of(&self, conversation: ConversationId) -> usize {
+    pub(crate) fn shard_of(&self, conversation: ConversationId) -> usize {
         self.sharding.rosters.get(&conversation).map_or(0, |roster| roster.shard)
     }
 

@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Adds the state of another shard to a view.
-    pub fn merge(&mut self, shard: usize, other: &Self) {
+    pub(crate) fn merge(&mut self, shard: usize, other: &Self) {
         for (&id, &version) in &other.sharding.copies {
             self.note_copy(id, version);
             let Some(copy) = other.conversation(id) else { continue };

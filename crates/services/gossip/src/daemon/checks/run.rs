@@ -37,7 +37,7 @@ const ATTEMPTS_MAX: u8 = 4;
 
 impl Checks {
     /// Handles the result of a command or request. Returns `false` if the token does not belong to a check.
-    pub fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
+    pub(crate) fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         if let Some(id) = self.running.get(&token).cloned() {
             match done {
                 Done::Ran(result) => self.finish(now, &id, command_result(result)),
@@ -50,7 +50,7 @@ impl Checks {
     }
 
     /// Handles a connection event. Returns `false` if the connection does not belong to a check.
-    pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>) -> bool {
+    pub(crate) fn network(&mut self, now: Time, event: &NetworkEvent<'_>) -> bool {
         match event {
             NetworkEvent::Opened { conn, by: Opening::Dialled(token), .. } if self.tokens.contains(token) => {
                 self.conns.insert(*conn, *token);

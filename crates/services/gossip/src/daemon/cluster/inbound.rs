@@ -28,7 +28,7 @@ struct Arrival {
 
 impl Cluster {
     /// Handles a packet. Returns `false` if it does not belong to this cluster or is not for this member.
-    pub fn received(&mut self, now: Time, from: SocketAddr, packet: &mut [u8]) -> bool {
+    pub(crate) fn received(&mut self, now: Time, from: SocketAddr, packet: &mut [u8]) -> bool {
         if self.has_left {
             return true;
         }

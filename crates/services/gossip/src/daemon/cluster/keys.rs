@@ -120,7 +120,7 @@ impl Key {
     }
 
     /// A short identifier of the key that is safe to display.
-    pub fn fingerprint(&self) -> String {
+    pub(crate) fn fingerprint(&self) -> String {
         let tag = self.derive(b"fingerprint");
         format!("{:08x}", u32::from_be_bytes([tag[0], tag[1], tag[2], tag[3]]))
     }
@@ -185,7 +185,7 @@ impl Keyring {
     }
 
     /// The primary key, which seals outgoing packets.
-    pub fn first(&self) -> Key {
+    pub(crate) fn first(&self) -> Key {
         self.keys[0]
     }
 

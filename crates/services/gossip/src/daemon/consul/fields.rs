@@ -61,7 +61,7 @@ impl<'a> Fields<'a> {
         FieldError { field: self.path_of(name), why: why.to_string() }
     }
 
-    pub fn path_of(&self, name: &str) -> String {
+    pub(crate) fn path_of(&self, name: &str) -> String {
         if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
     }
 
@@ -71,7 +71,7 @@ impl<'a> Fields<'a> {
 
     /// Whether the field has a non-empty value. Clients send empty values for the fields that they do not
     /// use.
-    pub fn is_used(&self, name: &str) -> bool {
+    pub(crate) fn is_used(&self, name: &str) -> bool {
         self.value(name).is_some_and(|value| !is_empty(value))
     }
 
@@ -84,7 +84,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    pub fn flag(&self, name: &str) -> Result<bool, FieldError> {
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, FieldError> {
         match self.value(name) {
             None => Ok(false),
             Some(Value::Bool(flag)) => Ok(*flag),
@@ -93,7 +93,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A number from 0 to 65535.
-    pub fn number(&self, name: &str) -> Result<Option<u16>, FieldError> {
+    pub(crate) fn number(&self, name: &str) -> Result<Option<u16>, FieldError> {
         let Some(value) = self.value(name) else {
             return Ok(None);
         };
@@ -102,7 +102,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A list of strings, or an empty list if the field is missing.
-    pub fn texts(&self, name: &str) -> Result<Vec<String>, FieldError> {
+    pub(crate) fn texts(&self, name: &str) -> Result<Vec<String>, FieldError> {
         self.value(name).map_or(Ok(Vec::new()), |value| {
             texts_of(value).ok_or_else(|| self.error(name, expected("a list of strings", value)))
         })
@@ -114,7 +114,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A map of string lists. A single string counts as a list of one.
-    pub fn lists(&self, name: &str) -> Result<BTreeMap<String, Vec<String>>, FieldError> {
+    pub(crate) fn lists(&self, name: &str) -> Result<BTreeMap<String, Vec<String>>, FieldError> {
         self.entries(name, "a list of strings", |value| {
             value.as_str().map(|text| vec![text.to_owned()]).or_else(|| texts_of(value))
         })
@@ -140,7 +140,7 @@ impl<'a> Fields<'a> {
 
     /// A duration, given as a string such as `1m30s` or as a number of nanoseconds. `None` if it is missing
     /// or zero.
-    pub fn duration(&self, name: &str) -> Result<Option<Duration>, FieldError> {
+    pub(crate) fn duration(&self, name: &str) -> Result<Option<Duration>, FieldError> {
         let duration = match self.value(name) {
             None => return Ok(None),
             Some(Value::String(text)) if text.is_empty() => return Ok(None),

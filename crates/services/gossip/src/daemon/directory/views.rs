@@ -6,8 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::sync::LazyLock;
 
-use ovid_agent::sorted::SortedMap;
-
 use super::super::acl::Resource;
 use super::super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
 use super::names::Named;
@@ -36,22 +34,22 @@ pub enum Host<'a> {
 
 impl Directory {
     /// The name of this member.
-    pub fn own(&self) -> &str {
+    pub(crate) fn own(&self) -> &str {
         &self.own
     }
 
-    pub fn overlay(&self) -> &str {
+    pub(crate) fn overlay(&self) -> &str {
         &self.overlay
     }
 
     /// All members, including those that have left.
-    pub fn members(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
         self.visible_entries()
             .filter(|entry| entry.external.is_none())
             .filter_map(|entry| entry.member.as_ref())
     }
 
-    pub fn member(&self, name: &str) -> Option<&Member> {
+    pub(crate) fn member(&self, name: &str) -> Option<&Member> {
         self.visible_entry(name).filter(|entry| entry.external.is_none())?.member.as_ref()
     }
 
@@ -80,7 +78,7 @@ impl Directory {
     }
 
     /// The instances of the service `name`, ignoring case.
-    pub fn instances(&self, name: &str) -> impl Iterator<Item = Instance<'_>> {
+    pub(crate) fn instances(&self, name: &str) -> impl Iterator<Item = Instance<'_>> {
         self.instances_of(self.names.get(name))
     }
 
@@ -187,19 +185,19 @@ impl<'a> Instance<'a> {
     }
 
     /// The member-level checks followed by the service's checks, excluding the built-in [`liveness`] check.
-    pub fn checks(self) -> impl Iterator<Item = &'a Check> {
+    pub(crate) fn checks(self) -> impl Iterator<Item = &'a Check> {
         let ids = ["", &*self.service.id].into_iter().filter_map(|service| self.entry.checks_of.get(service));
         ids.flatten().filter_map(|id| self.entry.checks.get(id).map(Deref::deref))
     }
 
     /// The worst status among the instance's checks and its member's liveness.
-    pub fn status(self) -> Status {
+    pub(crate) fn status(self) -> Status {
         let checks = self.checks().map(|check| check.status).max().unwrap_or(Status::Passing);
         checks.max(liveness(self.member).status)
     }
 
     /// The host at which clients reach the instance.
-    pub fn host(self) -> Host<'a> {
+    pub(crate) fn host(self) -> Host<'a> {
         let address = &*self.service.address;
         if address.is_empty() {
             return self.entry.host_of(self.member);
@@ -208,7 +206,7 @@ impl<'a> Instance<'a> {
     }
 
     /// The instance's address as `host:port`.
-    pub fn target(self) -> String {
+    pub(crate) fn target(self) -> String {
         match self.host() {
             Host::Ip(ip) => SocketAddr::new(ip, self.service.port).to_string(),
             Host::Name(name) => format!("{name}:{}", self.service.port),
@@ -216,7 +214,7 @@ impl<'a> Instance<'a> {
     }
 
     /// Whether the instance has `tag`, ignoring case.
-    pub fn has_tag(self, tag: &str) -> bool {
+    pub(crate) fn has_tag(self, tag: &str) -> bool {
         self.service.tags.iter().any(|known| known.eq_ignore_ascii_case(tag))
     }
 }
@@ -228,7 +226,7 @@ impl<'a> Name<'a> {
     }
 
     /// The tags of all instances with this name, sorted.
-    pub fn tags(self) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn tags(self) -> impl Iterator<Item = &'a str> {
         self.0.tags.keys().map(String::as_str)
     }
 }

@@ -73,7 +73,7 @@ impl Keyring {
     }
 
     /// Switches to a new key. Older keys stay valid for [`OVERLAP`].
-    pub fn change(&mut self, now: Time, text: &str) {
+    pub(crate) fn change(&mut self, now: Time, text: &str) {
         let newest = self.newest_key();
         if newest.text == text {
             return;
@@ -88,17 +88,23 @@ impl Keyring {
         }
     }
 
-    pub fn newest(&self) -> KeyId {
+    pub(crate) fn newest(&self) -> KeyId {
         self.newest_key().id
     }
 
     /// All valid keys, newest first.
-    pub fn valid(&self, now: Time) -> Vec<KeyId> {
+    pub(crate) fn valid(&self, now: Time) -> Vec<KeyId> {
         self.keys.iter().rev().filter(|key| key.is_valid(now)).map(|key| key.id).collect()
     }
 
     /// Encrypts `content` with `key`, or with the newest key if `key` has been dropped.
-    pub fn seal(&self, key: KeyId, iv: [u8; IV_BYTES], mut content: Vec<u8>, is_signed: bool) -> Vec<u8> {
+    pub(crate) fn seal(
+        &self,
+        key: KeyId,
+        iv: [u8; IV_BYTES],
+        mut content: Vec<u8>,
+        is_signed: bool,
+    ) -> Vec<u8> {
         let key = self.keys.iter().find(|known| known.id == key).unwrap_or_else(|| self.newest_key());
         if is_signed {
             let mac = key.mac(&content);
@@ -112,7 +118,7 @@ impl Keyring {
 
     /// Tries each valid key until `read` can parse the plaintext. `read` also returns the number of bytes
     /// that it consumed.
-    pub fn open<T>(
+    pub(crate) fn open<T>(
         &self,
         now: Time,
         packet: &[u8],
@@ -197,7 +203,7 @@ impl Nonces {
     }
 
     /// A random (version 4) UUID, the format of gossiperl's ids and tokens.
-    pub fn uuid(&mut self) -> String {
+    pub(crate) fn uuid(&mut self) -> String {
         let mut bytes = self.bytes();
         bytes[6] = bytes[6] & 0x0f | 0x40;
         bytes[8] = bytes[8] & 0x3f | 0x80;

@@ -107,7 +107,7 @@ impl LocalClients {
     }
 
     /// Handles a datagram. Returns whether it came from a client.
-    pub fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> bool {
+    pub(crate) fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> bool {
         let opened = is_client(from.ip()).then(|| self.channel.open(now, bytes)).flatten();
         let is_of_client = opened.is_some();
         if let Some(opened) = opened {
@@ -158,7 +158,7 @@ impl LocalClients {
     /// Delivers another member's event to local subscribers, unless it is a duplicate. If the event holds a
     /// message from a gossiperl client, that message is delivered unchanged. Any other payload is wrapped as
     /// field 1 of a Thrift struct.
-    pub fn publish(&mut self, now: Time, event: &Event) {
+    pub(crate) fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }
 
@@ -200,7 +200,7 @@ impl LocalClients {
     }
 
     /// Lists this daemon, its clients and the other known members.
-    pub fn members(&self, now: Time) -> Vec<Row> {
+    pub(crate) fn members(&self, now: Time) -> Vec<Row> {
         let Settings { member_name, ip, port, .. } = &self.channel.settings;
         let heartbeat = self.channel.unix_seconds(now);
         let (name, address) = (member_name.clone(), SocketAddr::new(*ip, *port));
@@ -220,11 +220,11 @@ impl LocalClients {
     }
 
     /// Applies new settings.
-    pub fn configure(&mut self, now: Time, settings: Settings) {
+    pub(crate) fn configure(&mut self, now: Time, settings: Settings) {
         self.channel.configure(now, settings);
     }
 
-    pub fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &Settings {
         &self.channel.settings
     }
 

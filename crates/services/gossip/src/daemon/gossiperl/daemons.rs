@@ -192,7 +192,7 @@ impl Daemons {
     }
 
     /// Sends a message to every daemon that has subscribers for its type.
-    pub fn publish(&mut self, now: Time, message: &Published, local: &mut LocalClients) {
+    pub(crate) fn publish(&mut self, now: Time, message: &Published, local: &mut LocalClients) {
         let channel = &mut local.channel;
         for name in self.routes.subscribers(now, &message.kind, channel) {
             let Some(member) = self.members.get_mut(name) else {
@@ -211,7 +211,7 @@ impl Daemons {
     }
 
     /// Tells the other daemons that this daemon is leaving.
-    pub fn leave(&mut self, now: Time, local: &mut LocalClients) {
+    pub(crate) fn leave(&mut self, now: Time, local: &mut LocalClients) {
         let channel = &mut local.channel;
         for member in self.members.values().filter(|member| member.liveness.is_reachable()) {
             let exit = DigestExit {
@@ -224,7 +224,7 @@ impl Daemons {
     }
 
     /// The other daemons, as listed to clients.
-    pub fn members(&self) -> Vec<Row> {
+    pub(crate) fn members(&self) -> Vec<Row> {
         let row = |(name, member): (&String, &Daemon)| Row {
             name: name.clone(),
             state: member.liveness.state,
@@ -235,7 +235,7 @@ impl Daemons {
     }
 
     /// The subscriptions that other daemons have announced.
-    pub fn subscriptions(&self) -> Vec<DigestSubscription> {
+    pub(crate) fn subscriptions(&self) -> Vec<DigestSubscription> {
         self.routes.shown()
     }
 

@@ -35,7 +35,7 @@ impl Change {
     }
 
     /// Whether `kind` is a membership event type. The daemon sends such events only to local clients.
-    pub fn is_name(kind: &str) -> bool {
+    pub(crate) fn is_name(kind: &str) -> bool {
         Self::ALL.iter().any(|change| change.name() == kind)
     }
 }
@@ -70,12 +70,12 @@ impl Liveness {
         Self { heard: now, state: State::Reachable }
     }
 
-    pub fn is_reachable(&self) -> bool {
+    pub(crate) fn is_reachable(&self) -> bool {
         self.state == State::Reachable
     }
 
     /// Notes that the member was alive at time `at`. Stale heartbeats are ignored.
-    pub fn hear(&mut self, now: Time, at: Time, settings: &Settings) -> Option<Change> {
+    pub(crate) fn hear(&mut self, now: Time, at: Time, settings: &Settings) -> Option<Change> {
         self.heard = self.heard.max(at);
         let is_back = !self.is_reachable() && now.since(self.heard) < seconds(settings.quarantine_after);
         is_back.then(|| {
@@ -108,7 +108,7 @@ impl Liveness {
     }
 
     /// Extends the member's timeouts by `pause`, the time for which this daemon was itself paused.
-    pub fn excuse(&mut self, pause: Duration) {
+    pub(crate) fn excuse(&mut self, pause: Duration) {
         self.heard = self.heard + pause;
     }
 }
@@ -128,7 +128,7 @@ impl Checks {
         self.next.get_or_insert(now + CHECK_INTERVAL);
     }
 
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.next = None;
     }
 
@@ -138,7 +138,7 @@ impl Checks {
 
     /// Returns `None` if no check is due. Otherwise returns how long this process was paused, which is
     /// normally zero.
-    pub fn due(&mut self, now: Time) -> Option<Duration> {
+    pub(crate) fn due(&mut self, now: Time) -> Option<Duration> {
         let planned = self.next.filter(|next| *next <= now)?;
         self.next = Some(now + CHECK_INTERVAL);
         let late = now.since(planned);

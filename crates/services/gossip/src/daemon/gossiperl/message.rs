@@ -236,7 +236,7 @@ impl Published {
     }
 
     /// Creates a message whose payload is a struct with `content` as field 1.
-    pub fn of_bytes(kind: &str, content: &[u8], id: String) -> Self {
+    pub(crate) fn of_bytes(kind: &str, content: &[u8], id: String) -> Self {
         let mut payload = Vec::new();
         thrift::write_header(&mut payload, Kind::String, 1);
         payload.extend_from_slice(&u32::try_from(content.len()).unwrap_or(u32::MAX).to_be_bytes());

@@ -39,7 +39,7 @@ impl Overlay {
 
     /// Handles a datagram. Returns false if it is not a gossiperl packet, in which case it may belong to the
     /// native protocol.
-    pub fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> bool {
+    pub(crate) fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> bool {
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let Some(daemons) = &mut self.daemons else {
             return self.clients.datagram(now, from, bytes);
@@ -70,7 +70,7 @@ impl Overlay {
 
     /// Publishes an event to subscribers. With [`Protocol::Own`], the event is one that the native cluster
     /// has delivered. With [`Protocol::Gossiperl`], it originates at this daemon.
-    pub fn publish(&mut self, now: Time, event: &Event) {
+    pub(crate) fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }
 
@@ -86,7 +86,7 @@ impl Overlay {
     }
 
     /// Tells the other daemons that this daemon is leaving.
-    pub fn leave(&mut self, now: Time) {
+    pub(crate) fn leave(&mut self, now: Time) {
         if let Some(daemons) = &mut self.daemons {
             daemons.leave(now, &mut self.clients);
         }
@@ -100,22 +100,22 @@ impl Overlay {
         self.clients.next_happened()
     }
 
-    pub fn configure(&mut self, now: Time, settings: Settings) {
+    pub(crate) fn configure(&mut self, now: Time, settings: Settings) {
         self.clients.configure(now, settings);
     }
 
-    pub fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &Settings {
         self.clients.settings()
     }
 
     /// This daemon, its clients and the other members.
-    pub fn members(&self, now: Time) -> Vec<Row> {
+    pub(crate) fn members(&self, now: Time) -> Vec<Row> {
         let mut members = self.clients.members(now);
         members.extend(self.daemons.iter().flat_map(Daemons::members));
         members
     }
 
-    pub fn subscriptions(&self, now: Time) -> Vec<DigestSubscription> {
+    pub(crate) fn subscriptions(&self, now: Time) -> Vec<DigestSubscription> {
         let mut subscriptions = self.clients.subscriptions(now);
         subscriptions.extend(self.daemons.iter().flat_map(Daemons::subscriptions));
         subscriptions

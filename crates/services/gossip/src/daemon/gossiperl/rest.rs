@@ -49,7 +49,7 @@ type Answer = Result<HttpResponse, HttpResponse>;
 impl Overlays {
     /// Handles a request. If the request changes the overlays, the caller must execute the resulting
     /// [`Output`]s before it sends the response.
-    pub fn rest(&mut self, now: Time, request: &HttpRequest) -> HttpResponse {
+    pub(crate) fn rest(&mut self, now: Time, request: &HttpRequest) -> HttpResponse {
         let mut path = request.segments();
         // gossiperl treats an empty optional segment as absent.
         if path.len() > 1 && path.last() == Some(&"") {

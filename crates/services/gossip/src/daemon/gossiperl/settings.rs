@@ -133,7 +133,7 @@ impl Settings {
 
     /// Returns a copy with all settings replaced by `properties`. Omitted settings revert to their defaults,
     /// except for the key and the immutable settings.
-    pub fn replaced(&self, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
+    pub(crate) fn replaced(&self, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
         let mut settings = Self {
             member_name: self.member_name.clone(),
             ip: self.ip,
@@ -157,7 +157,7 @@ impl Settings {
     }
 
     /// The settings as clients see them.
-    pub fn shown(&self) -> Value {
+    pub(crate) fn shown(&self) -> Value {
         let mut shown = json!(self);
         let absent = |value: &Value, name: &str| if value.is_null() { json!(name) } else { value.clone() };
         for (property, name) in [("iface", ABSENT[0]), ("ip_hint", ABSENT[0]), ("multicast", ABSENT[1])] {
@@ -174,7 +174,7 @@ impl Settings {
 
     /// The addresses to listen on. They always cover loopback, because clients send there regardless of the
     /// overlay's address.
-    pub fn addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         let own = SocketAddr::new(self.ip, self.port);
         let loopback: IpAddr =
             if self.ip.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
@@ -193,14 +193,14 @@ impl Settings {
     }
 
     /// The seed addresses of this daemon's rack, excluding the daemon's own address.
-    pub fn seeds(&self) -> Vec<SocketAddr> {
+    pub(crate) fn seeds(&self) -> Vec<SocketAddr> {
         let seeds = self.racks.get(&self.rack_name).into_iter().flatten();
         let others = seeds.filter(|&&ip| ip != self.ip && Some(ip) != self.ip_hint);
         others.map(|&ip| SocketAddr::new(ip, self.port)).collect()
     }
 
     /// The multicast group's address, if multicast is enabled.
-    pub fn group(&self) -> Option<SocketAddr> {
+    pub(crate) fn group(&self) -> Option<SocketAddr> {
         self.multicast.as_ref().map(|multicast| SocketAddr::new(multicast.ip, self.port))
     }
 

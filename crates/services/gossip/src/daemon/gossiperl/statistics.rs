@@ -63,7 +63,7 @@ impl Default for Statistics {
 }
 
 impl Statistics {
-    pub fn record(&mut self, now: Time, kind: &str, way: Way, bytes: usize) {
+    pub(crate) fn record(&mut self, now: Time, kind: &str, way: Way, bytes: usize) {
         // All application message types share one counter.
         let kind = KINDS.iter().position(|known| *known == kind).unwrap_or(KINDS.len());
         self.change(now, |counts| {
@@ -78,7 +78,7 @@ impl Statistics {
     }
 
     /// The counts of a window, by type and direction. `None` if there is no such window.
-    pub fn window(&self, now: Time, name: &str) -> Option<Value> {
+    pub(crate) fn window(&self, now: Time, name: &str) -> Option<Value> {
         if name == "total" {
             return Some(self.total.shown());
         }

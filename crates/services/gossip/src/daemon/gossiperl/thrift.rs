@@ -79,12 +79,12 @@ impl<'a> Reader<'a> {
     }
 
     /// How many bytes are left.
-    pub fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.0.len()
     }
 
     /// The type and the id of the next field. `None` at the end of the struct.
-    pub fn field(&mut self) -> Result<Option<(Kind, i16)>, Malformed> {
+    pub(crate) fn field(&mut self) -> Result<Option<(Kind, i16)>, Malformed> {
         match self.array::<1>()? {
             [STOP] => Ok(None),
             [kind] => Ok(Some((Kind::of(kind)?, i16::from_be_bytes(self.array()?)))),
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips the value of an unknown field.
-    pub fn skip(&mut self, kind: Kind) -> Result<(), Malformed> {
+    pub(crate) fn skip(&mut self, kind: Kind) -> Result<(), Malformed> {
         self.skip_nested(kind, DEPTH_MAX)
     }
 

@@ -20,7 +20,7 @@ use crate::groups::presence::{Change, Presence};
 const SETTINGS_MAX: usize = 500;
 
 impl Follower {
-    pub fn link_up(&mut self, at: Moment, me: &Me, neighbour: SocketAddr) {
+    pub(crate) fn link_up(&mut self, at: Moment, me: &Me, neighbour: SocketAddr) {
         if self.repair.link_up(neighbour) {
             // This is the first neighbour, so earlier announcements reached no one.
             self.announce(at, me);
@@ -32,7 +32,7 @@ impl Follower {
         self.broadcast_join_request(me);
     }
 
-    pub fn link_down(&mut self, neighbour: SocketAddr) {
+    pub(crate) fn link_down(&mut self, neighbour: SocketAddr) {
         self.repair.link_down(neighbour);
     }
 
@@ -51,7 +51,7 @@ impl Follower {
     }
 
     /// Handles a packet that was sent directly. Only neighbours may send such packets.
-    pub fn received(&mut self, at: Moment, me: &Me, from: SocketAddr, bytes: &Bytes) {
+    pub(crate) fn received(&mut self, at: Moment, me: &Me, from: SocketAddr, bytes: &Bytes) {
         match self.read_packet(at, me, bytes) {
             Some(_) if !self.repair.is_neighbour(from) => self.counts.misunderstood += 1,
             Some(Packet::People(people)) => {
@@ -77,7 +77,7 @@ impl Follower {
         self.settle(at, me);
     }
 
-    pub fn timeout(&mut self, at: Moment, me: &Me) {
+    pub(crate) fn timeout(&mut self, at: Moment, me: &Me) {
         if self.announce_at <= at.now {
             self.announce(at, me);
         }
@@ -96,7 +96,7 @@ impl Follower {
     }
 
     /// The time at which [`Follower::timeout`] must be called next.
-    pub fn deadline(&self) -> Time {
+    pub(crate) fn deadline(&self) -> Time {
         let due = self.announce_at.min(self.expire_at);
         [self.history.deadline(), self.repair.deadline(), self.encryption.deadline()]
             .into_iter()
@@ -104,11 +104,11 @@ impl Follower {
             .fold(due, Time::min)
     }
 
-    pub fn next_transmission(&mut self) -> Option<Transmission> {
+    pub(crate) fn next_transmission(&mut self) -> Option<Transmission> {
         self.sends.pop_front()
     }
 
-    pub fn next_event(&mut self) -> Option<FollowerEvent> {
+    pub(crate) fn next_event(&mut self) -> Option<FollowerEvent> {
         self.events.pop_front()
     }
 

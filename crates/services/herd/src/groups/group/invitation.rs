@@ -57,7 +57,7 @@ impl Invitation {
         matches!(group.access, Access::Private { .. }).then(|| Self { group: group.clone(), seed, nodes })
     }
 
-    pub fn group(&self) -> &GroupRef {
+    pub(crate) fn group(&self) -> &GroupRef {
         &self.group
     }
 }

@@ -39,24 +39,24 @@ pub struct Group {
 }
 
 impl Group {
-    pub fn follower(&self) -> &Follower {
+    pub(crate) fn follower(&self) -> &Follower {
         &self.follower
     }
 
     /// The group's local name; empty for a direct conversation.
-    pub fn label(&self) -> &Arc<str> {
+    pub(crate) fn label(&self) -> &Arc<str> {
         &self.label
     }
 
     /// The other user of a direct conversation.
-    pub fn other(&self, me: PersonId) -> Option<PersonId> {
+    pub(crate) fn other(&self, me: PersonId) -> Option<PersonId> {
         match self.follower.group().access() {
             Access::Direct { people: (one, other), .. } => Some(if *one == me { *other } else { *one }),
             _ => None,
         }
     }
 
-    pub fn role(&self, person: PersonId) -> Role {
+    pub(crate) fn role(&self, person: PersonId) -> Role {
         self.follower.policy().role(person)
     }
 
@@ -76,13 +76,13 @@ impl Node {
         self.groups.iter().map(|(id, group)| (*id, &**group))
     }
 
-    pub fn group(&self, id: GroupId) -> Option<&Group> {
+    pub(crate) fn group(&self, id: GroupId) -> Option<&Group> {
         self.groups.get(&id).map(Box::as_ref)
     }
 
     /// Looks up a followed group by its label, or a direct conversation by the other user's name.
     /// `#name` means only a group, and `@name` only a conversation.
-    pub fn find_group(&self, label: &str) -> Result<GroupId, CommandError> {
+    pub(crate) fn find_group(&self, label: &str) -> Result<GroupId, CommandError> {
         if let Some(name) = label.strip_prefix('@') {
             let person = self.find_person(name).ok_or(CommandError::NobodyKnown)?;
             return self.find_direct(person).ok_or(CommandError::NotFollowed);

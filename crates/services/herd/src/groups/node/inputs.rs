@@ -52,7 +52,7 @@ impl Node {
     }
 
     /// Handles a network event, or returns it if it does not concern this node.
-    pub fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
+    pub(crate) fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
         match event {
             NetworkEvent::Datagram { port: DHT_PORT, from, bytes } => self.dht_datagram(now, from, bytes),
             NetworkEvent::Datagram { port: LAN, from, bytes } => self.lan_datagram(now, from, bytes),
@@ -74,7 +74,7 @@ impl Node {
         None
     }
 
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         self.budget.renew();
         while let Some((id, news)) = self.budget.resume() {
             self.tell(now, id, news);
@@ -124,7 +124,7 @@ impl Node {
         self.settle(now);
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         let group = self.due.first().map(|(due, _)| *due);
         let table = self.dht.as_ref().map(Dht::deadline);
         let lan = self.lan.as_ref().map(Lan::deadline);
@@ -141,7 +141,7 @@ impl Node {
     }
 
     /// Announces in all groups that this node is shutting down.
-    pub fn stop(&mut self, now: Time) {
+    pub(crate) fn stop(&mut self, now: Time) {
         let ids: Vec<GroupId> = self.groups.keys().copied().collect();
         for id in ids {
             let at = self.at(now);

@@ -65,7 +65,7 @@ const SENDERS_MAX: usize = 10_000;
 
 impl Node {
     /// Creates an invitation to a private group, and records it as open in the group's policy.
-    pub fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
+    pub(crate) fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
         self.invite_limited(now, id, InvitationLimits::default())
     }
 
@@ -190,7 +190,7 @@ impl Node {
     }
 
     /// The invitations that other users have sent, each with its sender.
-    pub fn invitations(&self) -> impl Iterator<Item = (PersonId, &Invitation)> {
+    pub(crate) fn invitations(&self) -> impl Iterator<Item = (PersonId, &Invitation)> {
         let senders = self.invitations.iter().filter(|(from, _)| !self.is_ignored(**from));
         let others = senders.filter(|(from, _)| **from != self.me.identity.id());
         others.flat_map(|(from, received)| received.iter().map(|(_, invitation)| (*from, invitation)))

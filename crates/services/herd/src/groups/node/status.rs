@@ -64,7 +64,7 @@ impl Node {
         self.status.pop_first()
     }
 
-    pub fn connection(&self) -> Connection {
+    pub(crate) fn connection(&self) -> Connection {
         self.connection
     }
 
@@ -76,7 +76,7 @@ impl Node {
 
     /// The delivery state of one of the user's messages. Public groups have no receipts, so their messages
     /// have a state only until the node connects to another follower.
-    pub fn delivery(&self, id: GroupId, message: MessageId) -> Option<Delivery> {
+    pub(crate) fn delivery(&self, id: GroupId, message: MessageId) -> Option<Delivery> {
         let (group, me) = (self.groups.get(&id)?, self.me.identity.id());
         let (follower, author) = (&group.follower, message.stream.author);
         let message =
@@ -114,7 +114,7 @@ impl Node {
     }
 
     /// The members of a private group or direct conversation, or the online users of a public group.
-    pub fn members(&self, id: GroupId) -> Vec<Membership> {
+    pub(crate) fn members(&self, id: GroupId) -> Vec<Membership> {
         let Some(group) = self.groups.get(&id) else { return Vec::new() };
         let follower = &group.follower;
         let mut people: Vec<PersonId> = match follower.group().access() {
@@ -129,7 +129,7 @@ impl Node {
     }
 
     /// A sentence that says who can read a group.
-    pub fn about(&self, id: GroupId) -> String {
+    pub(crate) fn about(&self, id: GroupId) -> String {
         let Some(group) = self.groups.get(&id) else { return String::new() };
         let (label, me, policy) = (self.label(id), self.me.identity.id(), group.follower.policy());
         let mut invitations = self.invitations_named(policy.group().name());

@@ -29,7 +29,7 @@ impl Node {
     /// Follows a group by name or by invitation. This is idempotent. If the user has received an invitation
     /// to a private group of that name, the name refers to that group. Fails if the user has invitations to
     /// several different groups of that name.
-    pub fn follow(&mut self, now: Time, text: &str) -> Result<GroupId, CommandError> {
+    pub(crate) fn follow(&mut self, now: Time, text: &str) -> Result<GroupId, CommandError> {
         let text = text.trim();
         if text.starts_with(INVITATION_PREFIX) {
             let invitation: Invitation = text.parse()?;
@@ -66,7 +66,7 @@ impl Node {
 
     /// Creates a group, either private or public. A public group's name gets a suffix that is derived from
     /// the founder's key.
-    pub fn found(&mut self, now: Time, name: &str, is_private: bool) -> Result<GroupId, CommandError> {
+    pub(crate) fn found(&mut self, now: Time, name: &str, is_private: bool) -> Result<GroupId, CommandError> {
         let me = self.me.identity.id();
         if !is_private {
             return self.add_new(now, GroupRef::founded(name, me)?, &[]);

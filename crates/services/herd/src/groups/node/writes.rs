@@ -38,7 +38,7 @@ pub(super) enum News {
 impl Node {
     /// Writes a message. Once it is persisted and broadcast, the node emits an event that carries the
     /// caller's token `writer`.
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         now: Time,
         id: GroupId,
@@ -126,7 +126,7 @@ impl Node {
     }
 
     /// The next log record, which holds all pending changes.
-    pub fn take_record(&mut self, now: Time) -> Option<Vec<u8>> {
+    pub(crate) fn take_record(&mut self, now: Time) -> Option<Vec<u8>> {
         self.relays.store(&mut self.stored);
         if !self.has_log {
             self.stored.forget();
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Handles a log record that has become durable, by broadcasting the messages that were waiting for it.
-    pub fn committed(&mut self, now: Time, record: &[u8]) {
+    pub(crate) fn committed(&mut self, now: Time, record: &[u8]) {
         let Some(token) = self.stored.apply(record) else { return };
         let later = self.unsent.split_off(&(token + 1));
         let written = std::mem::replace(&mut self.unsent, later);
@@ -168,7 +168,7 @@ impl Node {
 
     /// Handles a log record that could not be persisted. Retries if the log was busy, and otherwise reports
     /// the record's messages as not written.
-    pub fn not_committed(&mut self, now: Time, record: &[u8], why: &Refusal) {
+    pub(crate) fn not_committed(&mut self, now: Time, record: &[u8], why: &Refusal) {
         if *why == Refusal::Busy {
             self.stored.put_back(record);
             self.last_token = 0;

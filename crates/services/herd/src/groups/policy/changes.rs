@@ -46,7 +46,12 @@ pub(crate) const MEMBERS_MAX: usize = 500;
 
 impl GroupPolicy {
     /// Returns the settings that `me` must send, in order, to make a change. Does not apply them.
-    pub fn set(&self, me: &Identity, now_ms: u64, change: PolicyChange) -> Result<Vec<Setting>, PolicyError> {
+    pub(crate) fn set(
+        &self,
+        me: &Identity,
+        now_ms: u64,
+        change: PolicyChange,
+    ) -> Result<Vec<Setting>, PolicyError> {
         self.check(me.id(), &change)?;
         self.set_exactly(me, now_ms, self.with_implied_changes(change))
     }
@@ -70,7 +75,7 @@ impl GroupPolicy {
 
     /// Creates the membership setting by which users introduce themselves to a private group: the founder
     /// when creating it, a newcomer with an invitation, or a member with a new nickname.
-    pub fn introduce(
+    pub(crate) fn introduce(
         &self,
         me: &Identity,
         now_ms: u64,

@@ -58,7 +58,7 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
-        let mut control = Control::new(PORT, ([127, 0, 0, 2], Control::PORT).into());
+        let mut control = Control::new(PORT, ([127, 0, 0, 2], 8888).into());
         assert!(matches!(control.next_request(), Some(NetworkRequest::Listen { port: PORT, .. })));
         Self { control, node: Memory::default(), conn: Conn(0), now: Time::ZERO }
     }

@@ -115,7 +115,7 @@ impl LocalClients {
     }
 
     /// Lists the subscriptions of all local clients.
-    pub fn subscriptions(&self, now: Time) -> Vec<DigestSubscription> {
+    pub(crate) fn subscriptions(&self, now: Time) -> Vec<DigestSubscription> {
         let heartbeat = self.channel.unix_seconds(now);
         let of_client = |(name, kinds): (&String, &SortedSet<String>)| -> Vec<_> {
             let subscription = |kind: &String| DigestSubscription {

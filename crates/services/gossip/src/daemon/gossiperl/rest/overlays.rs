@@ -67,7 +67,7 @@ pub enum AddError {
 
 impl AddError {
     /// The HTTP status for this error.
-    pub fn status(&self) -> u16 {
+    pub(crate) fn status(&self) -> u16 {
         if *self == Self::TooMany { 507 } else { 409 }
     }
 }
@@ -102,7 +102,7 @@ impl Overlays {
 
     /// Restores the overlays after a restart. Overlays that already exist keep their settings and get their
     /// previous tokens back.
-    pub fn restore(&mut self, now: Time, Saved(overlays): Saved) {
+    pub(crate) fn restore(&mut self, now: Time, Saved(overlays): Saved) {
         for (name, SavedOverlay { token, protocol, settings, configured }) in overlays {
             let added = match protocol {
                 Protocol::Gossiperl if !configured => self.insert(now, &name, settings, protocol),
@@ -121,7 +121,7 @@ impl Overlays {
         }
     }
 
-    pub fn saved(&self) -> Saved {
+    pub(crate) fn saved(&self) -> Saved {
         let saved = |(name, entry): (&String, &Entry)| {
             let (token, settings) = (entry.token.clone(), entry.overlay.settings().clone());
             let (protocol, configured) = (entry.protocol, entry.is_configured);
@@ -131,7 +131,7 @@ impl Overlays {
     }
 
     /// Adds an overlay, and returns its token.
-    pub fn insert(
+    pub(crate) fn insert(
         &mut self,
         now: Time,
         name: &str,
@@ -180,12 +180,12 @@ impl Overlays {
         }
     }
 
-    pub fn is_configured(&self, name: &str) -> bool {
+    pub(crate) fn is_configured(&self, name: &str) -> bool {
         self.overlays.get(name).is_some_and(|entry| entry.is_configured)
     }
 
     /// Tells an overlay's other daemons that this daemon is leaving, then removes the overlay.
-    pub fn remove(&mut self, now: Time, name: &str) {
+    pub(crate) fn remove(&mut self, now: Time, name: &str) {
         let Some(Entry { mut overlay, .. }) = self.overlays.remove(name) else {
             return;
         };
@@ -198,7 +198,7 @@ impl Overlays {
     }
 
     /// Removes an overlay whose port could not be opened. Returns the response for the client that added it.
-    pub fn failed(&mut self, name: &str, why: &str) -> HttpResponse {
+    pub(crate) fn failed(&mut self, name: &str, why: &str) -> HttpResponse {
         self.overlays.remove(name);
         // An overlay can have two ports. Close the other one, in case it was opened.
         self.push(Output::Close { overlay: name.to_owned() });
@@ -207,18 +207,18 @@ impl Overlays {
     }
 
     /// Applies new settings to an overlay.
-    pub fn configure(&mut self, now: Time, name: &str, settings: Settings) {
+    pub(crate) fn configure(&mut self, now: Time, name: &str, settings: Settings) {
         if let Some(overlay) = self.get_mut(name) {
             overlay.configure(now, settings);
             self.push(Output::Save);
         }
     }
 
-    pub fn get(&self, name: &str) -> Option<&Overlay> {
+    pub(crate) fn get(&self, name: &str) -> Option<&Overlay> {
         self.overlays.get(name).map(|entry| &entry.overlay)
     }
 
-    pub fn get_mut(&mut self, name: &str) -> Option<&mut Overlay> {
+    pub(crate) fn get_mut(&mut self, name: &str) -> Option<&mut Overlay> {
         self.overlays.get_mut(name).map(|entry| &mut entry.overlay)
     }
 
@@ -228,7 +228,7 @@ impl Overlays {
     }
 
     /// Handles a datagram received on an overlay's port. Returns whether it was a gossiperl packet.
-    pub fn datagram(&mut self, now: Time, overlay: &str, from: SocketAddr, bytes: &[u8]) -> bool {
+    pub(crate) fn datagram(&mut self, now: Time, overlay: &str, from: SocketAddr, bytes: &[u8]) -> bool {
         self.get_mut(overlay).is_some_and(|overlay| overlay.datagram(now, from, bytes))
     }
 

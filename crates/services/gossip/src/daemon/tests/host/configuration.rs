@@ -106,7 +106,7 @@ fn a_reload_replaces_what_files_define_and_keeps_the_rest() {
 fn a_reload_that_fails_changes_nothing() {
     let mut host = Host::configured(WEB);
     let mut large = spec(r#"service { name = "a" } service { name = "z" } node_meta { a = "b" }"#);
-    large.services[1].0.service.tags.push("x".repeat(cluster::ITEM_BYTES_MAX));
+    large.services[1].0.tags.push("x".repeat(cluster::ITEM_BYTES_MAX));
     for (loaded, why) in [(Err("a.hcl:1:1".to_owned()), "a.hcl:1:1"), (Ok(large), "\"z\" has")] {
         let (status, text) = host.reload(loaded);
         assert!(

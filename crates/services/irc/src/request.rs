@@ -103,8 +103,8 @@ pub enum Request {
         ids: Vec<Arc<str>>,
     },
     /// Logs a web client in with the [credential](Service::credential) of an earlier login. The result
-    /// is [`Event::Entered`], [`Event::Rejected`] if the credential is no longer valid, or [`Event::Fail`] if the
-    /// client should try again.
+    /// is [`Event::Entered`], [`Event::Rejected`] if the credential is no longer valid, or [`Event::Fail`] if
+    /// the client should try again.
     Resume {
         credential: Secret,
     },

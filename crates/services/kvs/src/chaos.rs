@@ -52,8 +52,8 @@ pub(crate) fn run_on(
     run_with_faults(grid, engine, None, options, progress)
 }
 
-/// Like [`run_on`], but the store grows from one shard to `shards` during the run, and its replicas move between
-/// servers.
+/// Like [`run_on`], but the store grows from one shard to `shards` during the run, and its replicas move
+/// between servers.
 pub(crate) fn run_sharded_on(
     engine: &mut Engine,
     options: &Options,

@@ -30,7 +30,6 @@ use ovid_log::replicated::Goal;
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::Reported;
-pub use self::changes::Shards;
 pub(super) use self::expand::expand;
 use self::placement::placement;
 use super::errors::ErrorList;

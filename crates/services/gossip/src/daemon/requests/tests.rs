@@ -120,10 +120,15 @@ fn a_gossiperl_overlay_has_events_and_member_states_but_no_services() {
         let request = HttpRequest::new("POST", target).by_owner().with_body("v42");
         assert_eq!(ask(&mut world, Peer(0), request).0, status, "{target}");
     }
-    let register =
-        HttpRequest::new("PUT", "/v1/agent/service/register?dc=old").with_json(&json!({ "Name": "web" }));
-    let (status, why) = ask(&mut world, Peer(0), register);
-    assert!(status == 400 && why.contains("no services"), "{why}");
+    for (kind, definition) in [
+        ("service", json!({ "Name": "web" })),
+        ("check", json!({ "Name": "alias", "AliasNode": "m1" })),
+        ("check", json!({ "Name": "thresholds", "TTL": "1s", "FailuresBeforeCritical": 3 })),
+    ] {
+        let register = HttpRequest::new("PUT", &format!("/v1/agent/{kind}/register?dc=old"));
+        let (status, why) = ask(&mut world, Peer(0), register.with_json(&definition));
+        assert!(status == 400 && why.contains("no services, checks"), "{why}");
+    }
     let log = get(&mut world, Peer(0), "/ui/state?overlay=old")["log"].clone();
     let last = log.as_array().and_then(|log| log.last()).expect("an entry");
     assert_eq!(

@@ -11,7 +11,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
-pub mod archive;
+pub(crate) mod archive;
 mod clusters;
 mod crowd;
 pub mod log;
@@ -38,7 +38,7 @@ use self::log::Chat;
 
 /// The options of the benchmark.
 #[derive(Debug, Clone, Serialize)]
-pub struct Options {
+pub(crate) struct Options {
     /// How many servers the cluster has.
     pub servers: usize,
     /// How many times each measurement is repeated.
@@ -68,7 +68,7 @@ pub struct Options {
 }
 
 /// Measures the chat.
-pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     let setup =
         Setup { systems: Vec::new(), servers: vec![options.servers], repeats: options.repeats, ports };
     let mut report = Report::new("chat", &setup, json!(options), &["figure", "median (smallest..largest)"]);

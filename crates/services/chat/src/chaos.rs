@@ -7,10 +7,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
-pub mod clusters;
-pub mod history;
-pub mod plan;
-pub mod user;
+pub(crate) mod clusters;
+pub(crate) mod history;
+pub(crate) mod plan;
+mod user;
 
 use std::fs::File;
 use std::io::Write as _;
@@ -35,7 +35,7 @@ use crate::proto::{Group, Route, group, route};
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub(crate) struct Report {
     /// The number of shards, if the chat is sharded.
     pub shards: Option<u32>,
     /// The number of injected faults of each kind.
@@ -48,20 +48,6 @@ pub struct Report {
 
 /// Runs a chat under faults. An error means that the run could not be completed. Violations are in the
 /// report.
-pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_on(&mut Engine::default(), options, progress)
-}
-
-/// Like [`run`], but both clusters keep their replicated logs on `engine`.
-pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_with_faults(engine, None, options, progress)
-}
-
-/// Like [`run`], but with a single cluster of `shards` shards.
-pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_with_faults(&mut Engine::default(), Some(shards), options, progress)
-}
-
 pub(crate) fn run_with_faults(
     engine: &mut Engine,
     shards: Option<u32>,
@@ -72,7 +58,7 @@ pub(crate) fn run_with_faults(
         shards.is_none() || options.servers > 1,
         "--shards: a chat with shards needs --servers 2 or more"
     );
-    let mut clusters = Clusters::with_shards(options, shards)?;
+    let mut clusters = Clusters::new(options, shards)?;
     for servers in &clusters.servers {
         engine.mount_disks(servers, options)?;
     }

@@ -8,9 +8,8 @@
 
 pub mod bench;
 pub mod blocking;
-pub mod chaos;
+mod chaos;
 pub mod cli;
-mod deprecated;
 mod export;
 pub mod proto;
 pub mod service;

@@ -15,9 +15,10 @@ use ovid_agent::{Conn, PasswordCost, Secret, Work};
 
 use self::accounts::{Account, Check};
 use self::messages::History;
+use super::request::Request;
 use super::service::{
     Accounts, Admission, Channel as ChannelInfo, Entry, Event, Events, Member, Moment, Person, Progress,
-    Request, Rules, Service, Stamp, Topic,
+    Rules, Service, Stamp, Topic,
 };
 use crate::wire::{fold, matches_mask};
 
@@ -356,6 +357,7 @@ impl Service for Network {
             Request::Read { target, upto_ms } => self.read(client, &target, upto_ms, events),
             Request::Redact { target, id, why } => self.remove_message(client, &target, id, why, events),
             Request::Arrived { .. } | Request::Search { .. } | Request::Channels { .. } => {}
+            _ => events.numeric(421, &["*"], "This server does not support that"),
         }
         Progress::Done
     }

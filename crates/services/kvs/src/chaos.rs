@@ -7,10 +7,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
-pub mod clients;
-pub mod grid;
+mod clients;
+pub(crate) mod grid;
 mod growth;
-pub mod recorder;
+mod recorder;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -29,7 +29,7 @@ use crate::chaos::recorder::{Findings, Recorder};
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub(crate) struct Report {
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// How long the clients ran, including the time after the last fault.
@@ -38,13 +38,13 @@ pub struct Report {
     pub findings: Findings,
 }
 
-/// Runs a store under fault injection. An error means that the run was inconclusive.
-pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_on(&mut Engine::default(), options, progress)
-}
-
-/// Like [`run`], but the replicated log comes from `engine` (Raft or NATS JetStream).
-pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+/// Runs a store under fault injection. The replicated log comes from `engine` (Raft or NATS JetStream). An
+/// error means that the run was inconclusive.
+pub(crate) fn run_on(
+    engine: &mut Engine,
+    options: &Options,
+    progress: &Progress<'_>,
+) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     if let Some(nats) = engine.start(options)? {
         nats.host_logs(&grid.configuration_path(), "kvs")?;
@@ -52,12 +52,8 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
     run_with_faults(grid, engine, None, options, progress)
 }
 
-/// Like [`run`], but the store grows from one shard to `shards` during the run, and its replicas move between
-/// servers.
-pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    run_sharded_on(&mut Engine::default(), options, shards, progress)
-}
-
+/// Like [`run_on`], but the store grows from one shard to `shards` during the run, and its replicas move
+/// between servers.
 pub(crate) fn run_sharded_on(
     engine: &mut Engine,
     options: &Options,
@@ -79,11 +75,9 @@ fn run_with_faults(
     let padding_bytes = if engine.mount_disks(grid.servers(), options)? { PADDING_BYTES } else { 0 };
     grid.start_all()?;
     let begun = Instant::now();
-    let (recorder, events) = Recorder::open_with(|step| step)?;
+    let (recorder, events) = Recorder::open()?;
     let refusals = Arc::default();
-    let record = move |step| events.send(step).is_ok();
-    let clients =
-        Clients::start_with(&grid, options, Arc::new(record), &grid.ports(), padding_bytes, &refusals)?;
+    let clients = Clients::start(&grid, options, events, &grid.ports(), padding_bytes, &refusals)?;
     let mut faults = FaultSchedule::new(options.seed, options.servers, &options.kinds);
     let (ending, watch) = (AtomicBool::new(false), StatusWatch::start(grid.servers()));
     let faults = std::thread::scope(|scope| {

@@ -92,11 +92,13 @@ use self::health::{BEHIND_REPORT, DIVERGENCE_REPORT, FORK_REPORT, Health};
 use self::leadership::Leadership;
 use self::lineage::Lineage;
 use self::log::Log;
-pub use self::membership::Membership;
+pub(crate) use self::membership::Membership;
 use self::membership::Memberships;
-pub use self::message::{Append, Candidacy, Founding, Message, Rejection, Snapshot};
-pub use self::offline::{LaterRecords, RecordReader, later_records};
-pub use self::options::{Options, OptionsError, Reads};
+pub use self::message::{Append, Candidacy, Message};
+#[cfg(test)]
+pub(crate) use self::message::{Founding, Rejection};
+pub use self::offline::{RecordReader, later_records};
+pub use self::options::{Options, Reads};
 use self::proposals::Proposals;
 use self::reads::PendingReads;
 use self::repair::Repair;

@@ -37,10 +37,9 @@
 
 #[cfg(feature = "service")]
 pub mod backup;
-pub mod chatroom;
+mod chatroom;
 pub mod cli;
 pub mod config;
-mod deprecated;
 pub mod embed;
 #[warn(missing_docs)]
 pub mod member;

@@ -54,19 +54,17 @@ pub(crate) use self::boxes::backups::{BackedUp, BackupStatus, LogIndexes};
 pub use self::boxes::{BoxSetup, ExperimentSetup};
 use self::core::{Core, Role, SessionOutput};
 use self::lab::LabRole;
-pub use self::link_manager::{LinkManager, LinkSettings, PeerState, Roster};
+pub use self::link_manager::{LinkSettings, PeerState, Roster};
 use self::master::Masters;
 pub(crate) use self::master::gate::Caller;
 #[doc(hidden)]
 pub use self::master::gate::{CONTROL_TOKEN_VARIABLE, DENIED};
-pub use self::outputs::{Action, ConnId, ListenerId, LogId, Outputs, WorkId};
+pub use self::outputs::{Action, ConnId, ListenerId, LogId, WorkId};
 use self::overlay::OverlayRole;
 pub use self::overlay::OverlaySetup;
 pub use self::queue::OutQueue;
 pub use self::settings::{ReplyFraming, Settings};
-pub use self::status::{
-    AgentStatus, BoxStatus, NeighbourStatus, OverlayStatus, PeerStatus, PortStatus, Status,
-};
+pub use self::status::{AgentStatus, BoxStatus, OverlayStatus, PeerStatus, Status};
 use crate::config::AgentId;
 
 /// The port on which a connection was accepted.
@@ -79,10 +77,6 @@ pub enum PortKind {
     /// Standard input: a master without a connection.
     Console,
 }
-
-/// The former name of [`PortKind`].
-#[doc(hidden)]
-pub use self::PortKind as Door;
 
 /// One server of a grid.
 #[derive(Debug)]

@@ -47,7 +47,8 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Outbox, Peer, Port, Session};
 
 use self::agent_links::PendingLinkDown;
-pub use self::contents::{Contents, Damage, RowSnapshot};
+pub use self::contents::Damage;
+pub use self::contents::{Contents, RowSnapshot};
 use self::disk::Disk;
 use self::event::{Event, Held};
 use self::flights::Flights;
@@ -55,8 +56,9 @@ pub use self::happened::{Announcement, Answer, Happened, ReceivedCommand};
 pub use self::host::CommandOutcome;
 pub use self::link_state::LinkState;
 use self::links::Links;
+pub use self::outside::address_of;
 pub use self::outside::{
-    ConnectionId, HttpOutcome, HttpReply, OUTSIDE, OutsideEvent, RequestId, SentRequest, address_of,
+    ConnectionId, HttpOutcome, HttpReply, OUTSIDE, OutsideEvent, RequestId, SentRequest,
 };
 use self::outside::{ExternalNetwork, PipeEnd};
 pub use self::partitions::PartitionId;

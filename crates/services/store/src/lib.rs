@@ -34,7 +34,6 @@
 
 mod capacity;
 mod copy_on_write;
-mod deprecated;
 mod error;
 mod files;
 mod frames;
@@ -54,12 +53,11 @@ mod stuffing;
 #[cfg(test)]
 mod testing;
 
-pub use self::capacity::{Capacity, has_room_to_open};
+pub use self::capacity::has_room_to_open;
 pub use self::error::StoreError;
-pub use self::files::{Files, Folder, create_folder};
-pub use self::inspect::{Inspection, RowsView, SegmentView, SlotView, StateView, TermRun};
-pub use self::item::STATE_BYTES_MAX;
+pub use self::files::{Folder, create_folder};
+pub use self::inspect::{Inspection, SegmentView, SlotView};
 pub use self::log_store::{LogStore, Opened};
-pub use self::record::{Damage, Fault, RECORD_BYTES_MAX, Scan, encode, scan};
+pub use self::record::{RECORD_BYTES_MAX, encode, scan};
 pub use self::reserve::RESERVE;
 pub use self::stopped::StoppedStore;

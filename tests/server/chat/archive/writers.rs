@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use ovid::agent::{Agent, Attrs, Configure, Done, Index, Input, Outbox, Output, Row, Setup, Work};
-use ovid::agents::messenger::{
+use ovid::rng::Rng;
+use ovid::time::Time;
+use ovid_chat::service::{
     ClusterKey, Command, ConversationId, Effect, Kind, Messenger, MessengerMessage, Outcome, Place, Record,
     Sequence, State, Stored, Target, UserId,
 };
-use ovid::reactor::SqlConnection;
-use ovid::rng::Rng;
-use ovid::time::Time;
+use ovid_server::reactor::SqlConnection;
 use serde_json::json;
 
 use super::database::Postgres;
@@ -93,7 +93,7 @@ impl Chat {
     fn commit(&mut self, command: Command) {
         let number = self.log.len() as u64 + 1;
         let at_ms = 1_700_000_000_000 + number * 1000 + self.rng.below(1000);
-        let record = Record { life: 0, number, at_ms, command: command.clone() }.encode();
+        let record = Record::new(0, number, at_ms, command.clone()).encode();
         if let Outcome::Done(effects) = self.state.apply(at_ms, command)
             && let [Effect::Posted { conversation, message }] = &effects[..]
         {

@@ -32,7 +32,7 @@ impl Line {
 
     /// Wraps an existing connection. Reads stop at frame boundaries, so other code can read from the same
     /// connection between frames.
-    pub fn over(stream: TcpStream) -> Self {
+    pub(crate) fn over(stream: TcpStream) -> Self {
         Self { stream: Stream::Plain(stream), partial: Vec::new() }
     }
 
@@ -61,7 +61,7 @@ impl Line {
     }
 
     /// The next frame without its length prefix, or `None` if it is not complete within `timeout`.
-    pub fn receive_frame(&mut self, timeout: Duration) -> anyhow::Result<Option<Vec<u8>>> {
+    pub(crate) fn receive_frame(&mut self, timeout: Duration) -> anyhow::Result<Option<Vec<u8>>> {
         // Wait at least 1 ms, because the socket does not accept a timeout of zero.
         self.stream.socket().set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
         loop {

@@ -43,7 +43,7 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 
 use self::link::Link;
-pub use self::places::MessageLocation;
+pub(crate) use self::places::MessageLocation;
 use self::places::Places;
 pub(crate) use self::responses::error;
 use self::send_queue::SendQueue;
@@ -98,7 +98,7 @@ impl ClientOptions {
 
 /// An output for the client's host to carry out.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ClientOutput {
+pub(crate) enum ClientOutput {
     /// Connect to a server. `dial` identifies the connection from then on.
     Dial { dial: u64, to: SocketAddr },
     /// Send frames. `bytes` includes the length prefixes.
@@ -300,17 +300,17 @@ impl Client {
     }
 
     /// The number of messages that have no response yet.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.send_queue.len()
     }
 
     /// Whether the client is logged in.
-    pub fn is_logged_in(&self) -> bool {
+    pub(crate) fn is_logged_in(&self) -> bool {
         matches!(self.link, Link::LoggedIn { .. })
     }
 
     /// Takes the outputs since the last call, in order.
-    pub fn take_outputs(&mut self) -> impl Iterator<Item = ClientOutput> {
+    pub(crate) fn take_outputs(&mut self) -> impl Iterator<Item = ClientOutput> {
         self.outputs.drain(..)
     }
 
@@ -322,7 +322,7 @@ impl Client {
     }
 
     /// Handles expired timers. Early and repeated calls are harmless.
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         self.now = now;
         self.link_timeout();
         if self.is_logged_in() {

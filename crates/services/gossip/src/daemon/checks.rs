@@ -31,7 +31,6 @@ use self::plan::Plan;
 use self::run::Run;
 use self::thresholds::Streak;
 use super::model::{Check, CheckDefinition, Command, Status};
-use super::spec::CheckSpec;
 
 /// All health checks of this host.
 ///
@@ -93,7 +92,7 @@ pub(super) struct LastReport {
 
 #[derive(Debug)]
 struct Entry {
-    definition: CheckSpec,
+    definition: CheckDefinition,
     plan: Plan,
     streak: Streak,
     check: Check,
@@ -140,11 +139,7 @@ impl Checks {
 
     /// Adds a check, or replaces the check with the same id. A replacement keeps the previous status until
     /// its first result, so a healthy service stays healthy when it re-registers.
-    pub fn register(&mut self, now: Time, definition: CheckDefinition) -> Result<(), CheckError> {
-        self.register_spec(now, definition.into())
-    }
-
-    pub(super) fn register_spec(&mut self, now: Time, definition: CheckSpec) -> Result<(), CheckError> {
+    pub(super) fn register(&mut self, now: Time, definition: CheckDefinition) -> Result<(), CheckError> {
         if definition.id.is_empty() {
             return Err(CheckError::NoId);
         }
@@ -196,7 +191,7 @@ impl Checks {
     }
 
     /// Removes a check. Returns `false` if no check has this id.
-    pub fn deregister(&mut self, id: &str) -> bool {
+    pub(crate) fn deregister(&mut self, id: &str) -> bool {
         let existed = self.remove(id);
         if existed {
             self.outputs.push_back(CheckOutput::Changed { id: id.to_owned(), check: None });
@@ -205,7 +200,7 @@ impl Checks {
     }
 
     /// Removes a service's checks, except the ids in `kept`.
-    pub fn deregister_service(&mut self, service: &str, kept: &[&str]) {
+    pub(crate) fn deregister_service(&mut self, service: &str, kept: &[&str]) {
         let is_left_out = |(id, entry): &(&String, &Entry)| {
             entry.definition.service == service && !kept.contains(&id.as_str())
         };
@@ -216,7 +211,13 @@ impl Checks {
     }
 
     /// Sets the status of a TTL check and restarts its TTL.
-    pub fn report(&mut self, now: Time, id: &str, status: Status, output: &str) -> Result<(), CheckError> {
+    pub(crate) fn report(
+        &mut self,
+        now: Time,
+        id: &str,
+        status: Status,
+        output: &str,
+    ) -> Result<(), CheckError> {
         let entry = self.checks.get_mut(id).ok_or_else(|| CheckError::Unknown(id.to_owned()))?;
         let ttl = entry.plan.ttl().ok_or_else(|| CheckError::NotReported(id.to_owned()))?;
         entry.due = now + ttl;
@@ -229,7 +230,7 @@ impl Checks {
         self.set_result(now, id, status, output::truncated(output));
     }
 
-    pub(super) fn spec(&self, id: &str) -> Option<&CheckSpec> {
+    pub(super) fn definition(&self, id: &str) -> Option<&CheckDefinition> {
         self.checks.get(id).map(|entry| &entry.definition)
     }
 
@@ -238,7 +239,7 @@ impl Checks {
         self.checks.get(id).map(|entry| &entry.check)
     }
 
-    pub(super) fn specs(&self) -> impl Iterator<Item = &CheckSpec> {
+    pub(super) fn definitions(&self) -> impl Iterator<Item = &CheckDefinition> {
         self.checks.values().map(|entry| &entry.definition)
     }
 
@@ -281,7 +282,7 @@ impl Checks {
     }
 
     /// Takes the next action for the daemon to perform.
-    pub fn next_output(&mut self) -> Option<CheckOutput> {
+    pub(crate) fn next_output(&mut self) -> Option<CheckOutput> {
         self.outputs.pop_front()
     }
 

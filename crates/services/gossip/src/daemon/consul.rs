@@ -29,10 +29,10 @@ mod agent;
 mod blocking_queries;
 mod catalog;
 mod coordinates;
-pub mod definition;
+pub(crate) mod definition;
 mod description;
 mod events;
-pub mod fields;
+pub(crate) mod fields;
 mod filter;
 pub(super) mod indenter;
 pub(super) mod listing;
@@ -52,6 +52,7 @@ use serde_json::Value;
 
 pub(super) use self::agent::add_vitals;
 use self::blocking_queries::BlockingQueries;
+#[cfg(test)]
 pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
 pub(super) use self::description::API_VERSION;
 pub(super) use self::responses::{node_id, uuid};
@@ -59,7 +60,6 @@ use super::cluster::Cluster;
 use super::directory::{Directory, Topic};
 use super::model::Command;
 use super::reads::Reads;
-use super::spec::Operation;
 
 /// The API of one cluster, which clients see as a datacenter. The daemon routes requests by their `dc`
 /// parameter.
@@ -116,7 +116,7 @@ impl Consul {
     }
 
     /// Returns the responses to the blocking queries that have timed out, or whose watched data has changed.
-    pub fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpResponse)> {
+    pub(crate) fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpResponse)> {
         let (mut reads, mut responses) = (Reads::default(), Vec::new());
         for (exchange, request) in self.take_due(now, directory) {
             reads.push(now, exchange, &request);
@@ -158,12 +158,12 @@ impl Consul {
         self.waiting.forget(exchange);
     }
 
-    /// Handles any request other than `GET`. The response is to be sent once the operation has succeeded.
+    /// Handles any request other than `GET`. The response is to be sent once the command has succeeded.
     pub(super) fn write(
         &mut self,
         directory: &Directory,
         request: &HttpRequest,
-    ) -> Result<(Option<Operation>, HttpResponse), HttpResponse> {
+    ) -> Result<(Option<Command>, HttpResponse), HttpResponse> {
         let segments = request.segments();
         let path = segments.strip_prefix(&["v1"]).unwrap_or_default();
         if let Some(why) = unsupported(path) {
@@ -174,12 +174,12 @@ impl Consul {
         }
         match path {
             ["agent", path @ ..] => {
-                let operation = agent::change(&self.settings, directory, request, path);
-                Ok((operation.unwrap_or_else(|| Err(unknown(request)))?, HttpResponse::empty(200)))
+                let command = agent::change(&self.settings, directory, request, path);
+                Ok((command.unwrap_or_else(|| Err(unknown(request)))?, HttpResponse::empty(200)))
             }
             ["event", "fire", name @ ..] => {
                 let (command, response) = events::fire(&mut self.rng, request, path_end(name))?;
-                Ok((Some(command.into()), response))
+                Ok((Some(command), response))
             }
             ["coordinate", "update"] => Err(refused(501, "each member measures its own coordinate")),
             _ => Err(unknown(request)),
@@ -197,9 +197,8 @@ impl Consul {
             let is_held = self.hold(now, directory, exchange, request)?;
             return if is_held { Ok(Outcome::Wait) } else { Err(read(directory, Local::default(), request)) };
         }
-        let (operation, response) = self.write(directory, request)?;
-        let Some(operation) = operation else { return Ok(Outcome::Respond(response)) };
-        let command = operation.into_released().ok_or_else(|| refused(400, definition::NOT_RELEASED))?;
+        let (command, response) = self.write(directory, request)?;
+        let Some(command) = command else { return Ok(Outcome::Respond(response)) };
         Ok(Outcome::Carry { command: Box::new(command), response })
     }
 }

@@ -37,10 +37,9 @@ use regex_lite::Regex;
 use serde::Serialize;
 
 use self::names::Names;
-pub use self::views::{Host, Instance, Name, ip, liveness, metadata};
+pub(crate) use self::views::{Host, Instance, ip, liveness, metadata};
 use super::acl::Rights;
 use super::model::{Check, Event, Member, MemberState, Problem, Service};
-use super::spec::ServiceSpec;
 
 /// This member's view of one cluster's members, services, checks and events.
 #[derive(Clone, Debug)]
@@ -59,7 +58,7 @@ pub struct Directory {
 
 /// A part of the directory that a blocking query can watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Topic {
+pub(crate) enum Topic {
     /// The members, without their services.
     Members,
     /// One member with its services and checks.
@@ -74,9 +73,9 @@ pub enum Topic {
 }
 
 /// The id of every member's built-in liveness check. Consul clients expect this id.
-pub const LIVENESS: &str = "serfHealth";
+pub(crate) const LIVENESS: &str = "serfHealth";
 /// How many events are kept.
-pub const EVENTS_MAX: usize = 256;
+pub(crate) const EVENTS_MAX: usize = 256;
 
 /// The index of the last change to each cluster-wide topic.
 #[derive(Clone, Debug)]
@@ -96,7 +95,7 @@ struct Entry {
     external: Option<String>,
     node_indexes: Indexes,
     liveness_indexes: Indexes,
-    services: SortedMap<String, Indexed<ServiceSpec>>,
+    services: SortedMap<String, Indexed<Service>>,
     checks: SortedMap<String, Indexed<Check>>,
     /// How often each check has been announced as critical, if it has been.
     failures: SortedMap<String, u64>,
@@ -136,7 +135,7 @@ impl Directory {
     /// Creates a directory whose indexes start at `index`. Passing the Unix time in milliseconds keeps
     /// indexes increasing across restarts, so that a client with an index from the previous run misses no
     /// change.
-    pub fn starting_at(index: u64, own: &str, overlay: &str) -> Self {
+    pub(crate) fn starting_at(index: u64, own: &str, overlay: &str) -> Self {
         let index = index.max(1);
         Self {
             own: own.to_owned(),
@@ -175,7 +174,7 @@ impl Directory {
     }
 
     /// Adds or replaces a member.
-    pub fn set_member(&mut self, member: Member) {
+    pub(crate) fn set_member(&mut self, member: Member) {
         let entry = Arc::make_mut(Arc::make_mut(&mut self.entries).entry(member.name.clone()).or_default());
         let name = member.name.clone();
         let was_listed = entry.listed().is_some();
@@ -213,7 +212,7 @@ impl Directory {
     }
 
     /// Removes a member with its services and checks.
-    pub fn forget(&mut self, member: &str) {
+    pub(crate) fn forget(&mut self, member: &str) {
         let Some(entry) = Arc::make_mut(&mut self.entries).remove(member) else {
             return;
         };
@@ -230,16 +229,12 @@ impl Directory {
     }
 
     /// Adds, replaces or removes a service of a member.
-    pub fn set_service(&mut self, member: &str, id: &str, service: Option<Service>) {
-        self.set_service_spec(member, id, service.map(ServiceSpec::from));
-    }
-
-    pub(super) fn set_service_spec(&mut self, member: &str, id: &str, mut service: Option<ServiceSpec>) {
+    pub(super) fn set_service(&mut self, member: &str, id: &str, mut service: Option<Service>) {
         let Some(entry) = entry_for(&mut self.entries, member, service.is_some()) else {
             return;
         };
-        if let Some(spec) = &mut service {
-            id.clone_into(&mut spec.service.id);
+        if let Some(service) = &mut service {
+            id.clone_into(&mut service.id);
         }
         if entry.services.get(id).map(Deref::deref) == service.as_ref() {
             return;
@@ -257,12 +252,12 @@ impl Directory {
             Arc::make_mut(&mut self.names).add(member, service, self.index);
         }
         if let Some(former) = former {
-            Arc::make_mut(&mut self.names).replace(member, &former, service.as_deref(), self.index);
+            Arc::make_mut(&mut self.names).replace(member, &former, service.as_ref(), self.index);
         }
     }
 
     /// Adds, replaces or removes a member's check result.
-    pub fn set_check(&mut self, member: &str, id: &str, check: Option<Check>) {
+    pub(crate) fn set_check(&mut self, member: &str, id: &str, check: Option<Check>) {
         let Some(entry) = entry_for(&mut self.entries, member, check.is_some()) else {
             return;
         };
@@ -304,7 +299,7 @@ impl Directory {
     }
 
     /// Stores an event. Returns true if the event is new and its filters match this member.
-    pub fn add_event(&mut self, event: Event) -> bool {
+    pub(crate) fn add_event(&mut self, event: Event) -> bool {
         let matches_own = self.matches_own(&event);
         self.store_event(event, matches_own)
     }
@@ -336,12 +331,12 @@ impl Directory {
     }
 
     /// The index of the last change. Always greater than 0.
-    pub fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> u64 {
         self.index
     }
 
     /// The index of the last change to a topic.
-    pub fn index_of(&self, topic: &Topic) -> u64 {
+    pub(crate) fn index_of(&self, topic: &Topic) -> u64 {
         match topic {
             Topic::Members => self.changed.members,
             Topic::Member(name) => {

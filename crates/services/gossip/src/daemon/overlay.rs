@@ -22,7 +22,7 @@ use log::{error, info};
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{Conn, Done, Exchange, NetworkRequest, NoMessage, Outbox, PortId};
+use ovid_agent::{Conn, Done, Exchange, NetworkRequest, Outbox, PortId};
 use serde_json::{Value, json};
 
 pub(super) use self::keys::{KeyGeneration, key_of};
@@ -36,12 +36,12 @@ use super::directory::Directory;
 use super::events::{self, Events};
 use super::gossiperl;
 use super::handlers::{HandlerOutput, Handlers, MemberChange};
-use super::model::{ClientNotification, Command, Member, Problem};
+use super::model::{ClientNotification, Command, Member, Problem, Service};
 use super::page::Page;
 use super::problems;
 use super::quorum::Advert;
+use super::quorum::packet::Local;
 use super::settings::{OverlaySettings, Settings};
-use super::spec::ServiceSpec;
 use super::streams::Streams;
 
 pub(super) struct Overlay {
@@ -220,7 +220,7 @@ impl Overlay {
     }
 
     /// Opens the ports and publishes this member's keys.
-    pub(super) fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn start(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.open_ports(out);
         self.publish_keys(now);
         self.flush(now, out);
@@ -269,7 +269,7 @@ impl Overlay {
     }
 
     /// Sends a datagram from this cluster's port.
-    pub(super) fn send_datagram(&self, to: SocketAddr, bytes: Bytes, out: &mut Outbox<NoMessage>) {
+    pub(super) fn send_datagram(&self, to: SocketAddr, bytes: Bytes, out: &mut Outbox<Local>) {
         out.outside(NetworkRequest::Datagram { port: self.ports.datagrams(), to, bytes });
     }
 
@@ -294,7 +294,7 @@ impl Overlay {
     }
 
     /// Leaves the cluster because the daemon is shutting down.
-    pub(super) fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn leave(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.cluster.leave(now);
         self.flush(now, out);
     }
@@ -316,13 +316,7 @@ impl Overlay {
 
     /// Handles the result of a command or HTTP request. Returns `false` if it was not started by this
     /// cluster's checks or event handlers.
-    pub(super) fn computed(
-        &mut self,
-        now: Time,
-        token: u64,
-        done: &Done,
-        out: &mut Outbox<NoMessage>,
-    ) -> bool {
+    pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done, out: &mut Outbox<Local>) -> bool {
         let is_own =
             self.handlers.computed(now, token, done.clone()) || self.checks.computed(now, token, done);
         if is_own {
@@ -344,7 +338,7 @@ impl Overlay {
         parts.into_iter().flatten().min()
     }
 
-    pub(super) fn timeout(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn timeout(&mut self, now: Time, out: &mut Outbox<Local>) {
         self.cluster.timeout(now);
         self.checks.timeout(now);
         self.handlers.timeout(now);
@@ -367,7 +361,7 @@ impl Overlay {
     }
 
     /// Routes the components' outputs until none are left, then sends the queued packets.
-    pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<Local>) {
         loop {
             let mut is_quiet = true;
             while let Some(event) = self.cluster.next_event() {
@@ -406,7 +400,7 @@ impl Overlay {
 
 /// Membership events.
 impl Overlay {
-    fn on_cluster_event(&mut self, now: Time, event: ClusterEvent, out: &mut Outbox<NoMessage>) {
+    fn on_cluster_event(&mut self, now: Time, event: ClusterEvent, out: &mut Outbox<Local>) {
         match event {
             ClusterEvent::Member(id) => self.member_changed(now, id),
             ClusterEvent::Forgotten { name, .. } => {
@@ -462,9 +456,9 @@ impl Overlay {
         let Some(name) = self.cluster.member(id).map(|view| view.record.name.clone()) else { return };
         self.directory.forget_external_node(&name);
         if let Some(service) = key.strip_prefix(SERVICE) {
-            let value: Option<ServiceSpec> = value.and_then(|value| serde_json::from_slice(&value).ok());
-            self.page.service_changed(now, &name, service, value.as_deref());
-            self.directory.set_service_spec(&name, service, value);
+            let value: Option<Service> = value.and_then(|value| serde_json::from_slice(&value).ok());
+            self.page.service_changed(now, &name, service, value.as_ref());
+            self.directory.set_service(&name, service, value);
         } else if let Some(check) = key.strip_prefix(CHECK) {
             self.check_changed(now, &name, check, value.as_ref());
         } else if key.starts_with(events::EVENT) {
@@ -494,7 +488,7 @@ impl Overlay {
         }
     }
 
-    fn on_check_output(&mut self, now: Time, output: CheckOutput, out: &mut Outbox<NoMessage>) {
+    fn on_check_output(&mut self, now: Time, output: CheckOutput, out: &mut Outbox<Local>) {
         match output {
             CheckOutput::Work { token, work } => out.compute(token, work),
             CheckOutput::Network(request) => out.outside(request),
@@ -503,7 +497,7 @@ impl Overlay {
                 self.publish_check(now, &id, check);
             }
             CheckOutput::Command(command) => {
-                report(self.command(now, command.clone()));
+                report(self.execute(now, command.clone()));
                 self.executed.push(command);
             }
         }

@@ -16,7 +16,6 @@
 mod api;
 mod group;
 mod health;
-pub(crate) mod host;
 mod links;
 mod node_updates;
 pub(crate) mod packet;
@@ -35,7 +34,7 @@ use ovid_agent::health::Report;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpRequest, NetworkEvent, NoMessage, Outbox, Port, Wire as _};
+use ovid_agent::{Exchange, HttpRequest, NetworkEvent, Outbox, Port, Wire as _};
 use ovid_service::client::{Client, Event, Timing};
 use ovid_service::message::{self, Message, Needs, Response};
 
@@ -80,7 +79,7 @@ pub(super) struct Quorum {
     /// The source of session ids.
     secret: Key,
     /// The messages for this daemon's own voter.
-    to_voter: Vec<Local>,
+    pub(super) to_voter: Vec<Local>,
     /// The responses that the daemon has yet to filter or indent.
     pub(super) to_finish: Vec<LongResponse>,
     /// How strict this daemon's ACLs are. A voter announces it.
@@ -167,7 +166,7 @@ impl Quorum {
     }
 
     /// Handles a message from this daemon's own voter.
-    fn on_local(&mut self, now: Time, message: Local) {
+    pub(super) fn on_local(&mut self, now: Time, message: Local) {
         match message {
             Local::Packet { link: LOCAL, packet } => self.on_packet(now, LOCAL, packet),
             Local::Packet { link, packet } => self.links.send(link, &packet),
@@ -201,7 +200,7 @@ impl Quorum {
     }
 
     /// Does everything that is due. The daemon calls this after each input.
-    pub(super) fn flush(&mut self, now: Time, overlay: &mut Overlay, out: &mut Outbox<NoMessage>) {
+    pub(super) fn flush(&mut self, now: Time, overlay: &mut Overlay, out: &mut Outbox<Local>) {
         loop {
             while let Some(event) = self.links.events.pop_front() {
                 self.on_link_event(now, event);
@@ -393,7 +392,7 @@ impl Quorum {
         caller: Caller,
         response: &Response,
         overlay: &Overlay,
-        out: &mut Outbox<NoMessage>,
+        out: &mut Outbox<Local>,
     ) {
         let reply = Reply::of(response);
         if let Some(reply) = &reply {

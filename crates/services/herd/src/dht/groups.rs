@@ -103,7 +103,7 @@ const KEYS_MAX: usize = 16_384;
 
 impl Dht {
     /// Adds a group that this node follows to the directory.
-    pub fn list_group(&mut self, now: Time, name: &str) -> Result<(), DhtError> {
+    pub(crate) fn list_group(&mut self, now: Time, name: &str) -> Result<(), DhtError> {
         if name.is_empty() || name.len() > GROUP_NAME_BYTES_MAX {
             return Err(DhtError::GroupName);
         }
@@ -126,7 +126,7 @@ impl Dht {
     }
 
     /// Withdraws this node's directory records for a group. Other followers may still list the group.
-    pub fn unlist_group(&mut self, now: Time, name: &str) {
+    pub(crate) fn unlist_group(&mut self, now: Time, name: &str) {
         if let Some(listing) = self.groups.listings.remove(name) {
             for (key, slot) in listing.records.into_values() {
                 self.withdraw(now, key, slot);
@@ -135,7 +135,7 @@ impl Dht {
     }
 
     /// Whether a group that this node lists is now visible in the directory.
-    pub fn is_listed(&self, name: &str) -> bool {
+    pub(crate) fn is_listed(&self, name: &str) -> bool {
         let listing = self.groups.listings.get(name);
         listing.is_some_and(|listing| {
             listing.is_placed && listing.records.values().all(|place| self.is_published(place))
@@ -143,7 +143,7 @@ impl Dht {
     }
 
     /// Reads the names of all groups.
-    pub fn groups(&mut self, now: Time) -> Result<Search, DhtError> {
+    pub(crate) fn groups(&mut self, now: Time) -> Result<Search, DhtError> {
         if self.groups.lists.len() >= LISTS_MAX {
             return Err(DhtError::Busy);
         }

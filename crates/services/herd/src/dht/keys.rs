@@ -41,7 +41,7 @@ pub struct NodeKey {
 }
 
 /// The number of leading zero bits that the puzzle requires. Finding a key takes 4,096 attempts on average.
-pub const PUZZLE_BITS: u32 = 12;
+pub(crate) const PUZZLE_BITS: u32 = 12;
 
 impl NodeKey {
     /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes about
@@ -51,7 +51,7 @@ impl NodeKey {
     }
 
     /// Like [`find`](Self::find), with a scheme and difficulty chosen for simulations.
-    pub fn find_with(scheme: Scheme, puzzle_bits: u32, secret: [u8; 32]) -> Self {
+    pub(crate) fn find_with(scheme: Scheme, puzzle_bits: u32, secret: [u8; 32]) -> Self {
         let (mut seed, checker) = (secret, KeyChecker { scheme, puzzle_bits });
         loop {
             let key = Self::of_seed_with(scheme, seed);
@@ -63,7 +63,7 @@ impl NodeKey {
     }
 
     /// Restores a key from its seed.
-    pub fn of_seed(seed: [u8; 32]) -> Self {
+    pub(crate) fn of_seed(seed: [u8; 32]) -> Self {
         Self::of_seed_with(Scheme::Ed25519, seed)
     }
 
@@ -79,19 +79,19 @@ impl NodeKey {
         Self { scheme, seed, public, id: KeyChecker { scheme, puzzle_bits: 0 }.hash(public), pair }
     }
 
-    pub fn seed(&self) -> [u8; 32] {
+    pub(crate) fn seed(&self) -> [u8; 32] {
         self.seed
     }
 
-    pub fn public(&self) -> PublicKey {
+    pub(crate) fn public(&self) -> PublicKey {
         self.public
     }
 
-    pub fn id(&self) -> Id {
+    pub(crate) fn id(&self) -> Id {
         self.id
     }
 
-    pub fn scheme(&self) -> Scheme {
+    pub(crate) fn scheme(&self) -> Scheme {
         self.scheme
     }
 

@@ -94,7 +94,7 @@ impl Maintenance {
 
 impl Dht {
     /// Whether the node knows its neighbours, the nodes whose ids are closest to its own.
-    pub fn has_joined(&self) -> bool {
+    pub(crate) fn has_joined(&self) -> bool {
         self.maintenance.state == State::Joined
     }
 
@@ -141,7 +141,7 @@ impl Dht {
     }
 
     /// Adds a newly discovered bootstrap node and pings it immediately.
-    pub fn add_contact(&mut self, now: Time, address: SocketAddr) {
+    pub(crate) fn add_contact(&mut self, now: Time, address: SocketAddr) {
         if self.settings.contacts.contains(&address) {
             return;
         }

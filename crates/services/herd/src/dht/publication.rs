@@ -49,7 +49,7 @@ const AHEAD_MS_MAX: u64 = 150_000;
 impl Dht {
     /// Publishes a value, replacing any value that this node has in this slot of the key. Once this node goes
     /// offline, the value expires within `lifetime`.
-    pub fn publish(
+    pub(crate) fn publish(
         &mut self,
         now: Time,
         key: Id,
@@ -74,7 +74,7 @@ impl Dht {
     }
 
     /// Withdraws a value. Nodes that are currently unreachable may still return it until its record expires.
-    pub fn withdraw(&mut self, now: Time, key: Id, slot: u8) {
+    pub(crate) fn withdraw(&mut self, now: Time, key: Id, slot: u8) {
         if let Some(publication) = self.publications.get(&(key, slot)) {
             let lifetime = publication.lifetime;
             self.change_publication(now, (key, slot), Bytes::new(), lifetime);

@@ -151,48 +151,48 @@ impl Follower {
         }
     }
 
-    pub fn group(&self) -> &GroupRef {
+    pub(crate) fn group(&self) -> &GroupRef {
         &self.group
     }
 
-    pub fn id(&self) -> GroupId {
+    pub(crate) fn id(&self) -> GroupId {
         self.id
     }
 
-    pub fn history(&self) -> &History {
+    pub(crate) fn history(&self) -> &History {
         &self.history
     }
 
-    pub fn policy(&self) -> &GroupPolicy {
+    pub(crate) fn policy(&self) -> &GroupPolicy {
         &self.policy
     }
 
-    pub fn people(&self) -> &People {
+    pub(crate) fn people(&self) -> &People {
         &self.people
     }
 
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         self.counts
     }
 
     /// Whether this follower has a link to another follower.
-    pub fn has_neighbours(&self) -> bool {
+    pub(crate) fn has_neighbours(&self) -> bool {
         self.repair.has_neighbours()
     }
 
     /// How many messages this node has written to the group.
-    pub fn written(&self) -> u64 {
+    pub(crate) fn written(&self) -> u64 {
         self.written
     }
 
     /// Resumes the message numbering of a group that the node left earlier, so that no number is reused.
-    pub fn resume_after(&mut self, written: u64) {
+    pub(crate) fn resume_after(&mut self, written: u64) {
         self.written = written;
         self.written_before = written;
     }
 
     /// Restores the state that was stored before a restart.
-    pub fn restore(
+    pub(crate) fn restore(
         &mut self,
         at: Moment,
         me: PersonId,
@@ -209,7 +209,12 @@ impl Follower {
 
     /// Creates and signs a message. In a private group, it may be preceded by messages that distribute a new
     /// key. The caller must persist the messages and then call [`Follower::publish`] for each.
-    pub fn write(&mut self, at: Moment, me: &Me, content: &Content) -> Result<Vec<Message>, WriteError> {
+    pub(crate) fn write(
+        &mut self,
+        at: Moment,
+        me: &Me,
+        content: &Content,
+    ) -> Result<Vec<Message>, WriteError> {
         if content.text.is_empty() {
             return Err(WriteError::Empty);
         }
@@ -227,7 +232,12 @@ impl Follower {
     }
 
     /// Applies and broadcasts a policy change, if the user is allowed to make it.
-    pub fn change_policy(&mut self, at: Moment, me: &Me, change: PolicyChange) -> Result<(), PolicyError> {
+    pub(crate) fn change_policy(
+        &mut self,
+        at: Moment,
+        me: &Me,
+        change: PolicyChange,
+    ) -> Result<(), PolicyError> {
         self.publish_settings(at, self.policy.set(&me.identity, at.unix_ms, change)?);
         Ok(())
     }
@@ -238,7 +248,7 @@ impl Follower {
     }
 
     /// Makes the user a member of a private group, either as its founder or as the holder of an invitation.
-    pub fn introduce(
+    pub(crate) fn introduce(
         &mut self,
         at: Moment,
         me: &Me,
@@ -253,7 +263,7 @@ impl Follower {
     /// Messages with an impossibly old timestamp are always re-signed. Messages and settings dated in the
     /// future are re-signed only if `is_sure` is set, meaning that the correction is trusted. The caller must
     /// persist the returned messages and then call [`Follower::publish`] for each.
-    pub fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
+    pub(crate) fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
         let settings = if is_sure { self.policy.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
         if !settings.is_empty() {
@@ -291,7 +301,7 @@ impl Follower {
     }
 
     /// Broadcasts a local message and adds it to the history.
-    pub fn publish(&mut self, at: Moment, me: &Me, message: Message) {
+    pub(crate) fn publish(&mut self, at: Moment, me: &Me, message: Message) {
         self.send_to_all(&Packet::Message(message.clone()));
         // Accept the message even if the clock has been set back since it was written.
         let at = Moment { unix_ms: at.unix_ms.max(message.time_ms), ..at };
@@ -301,12 +311,12 @@ impl Follower {
 
     /// Notes that a local message could not be persisted, so that the next message does not list it as a
     /// predecessor.
-    pub fn not_written(&mut self, id: MessageId) {
+    pub(crate) fn not_written(&mut self, id: MessageId) {
         self.last_own.take_if(|last| last.id == id);
     }
 
     /// Broadcasts the user's presence, for example after a change of nickname or away status.
-    pub fn announce(&mut self, at: Moment, me: &Me) {
+    pub(crate) fn announce(&mut self, at: Moment, me: &Me) {
         // A long period is fine without neighbours, because the first link triggers an announcement.
         let period = if self.repair.has_neighbours() { self.people.period() } else { PERIOD_ALONE };
         self.announce_at = at.now + period;
@@ -316,7 +326,7 @@ impl Follower {
     }
 
     /// Announces that the user is leaving.
-    pub fn leave(&mut self, at: Moment, me: &Me) {
+    pub(crate) fn leave(&mut self, at: Moment, me: &Me) {
         self.broadcast_presence(at, me, 0);
     }
 
@@ -358,7 +368,7 @@ impl Follower {
 }
 
 impl Me {
-    pub fn stream(&self) -> Stream {
+    pub(crate) fn stream(&self) -> Stream {
         Stream { author: self.identity.id(), start: self.start }
     }
 }

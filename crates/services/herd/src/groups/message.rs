@@ -76,11 +76,11 @@ encoded! { struct Content { kind, nick, text } }
 encoded! { enum Kind { 0 => Text, 1 => Notice, 2 => Action } }
 
 /// The maximum number of direct predecessors that a message lists. If there are more, it lists the latest.
-pub const AFTER_MAX: usize = 8;
+pub(crate) const AFTER_MAX: usize = 8;
 /// The maximum length of a text, in bytes.
-pub const TEXT_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const TEXT_BYTES_MAX: usize = 16 * 1024;
 /// The maximum size of a body, which holds a text and a nickname in encrypted form.
-pub const BODY_BYTES_MAX: usize = TEXT_BYTES_MAX + 512;
+pub(crate) const BODY_BYTES_MAX: usize = TEXT_BYTES_MAX + 512;
 
 impl Message {
     /// Creates a message signed by `author`.
@@ -98,7 +98,7 @@ impl Message {
     }
 
     /// Whether the message is well-formed and its author signed it for this group.
-    pub fn is_genuine(&self, group: GroupId) -> bool {
+    pub(crate) fn is_genuine(&self, group: GroupId) -> bool {
         self.id.number > 0
             && self.after.len() <= AFTER_MAX
             && self.after.iter().all(|before| before.time_ms < self.time_ms)
@@ -107,7 +107,7 @@ impl Message {
     }
 
     /// The message's position in the group's order.
-    pub fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> Place {
         Place { time_ms: self.time_ms, id: self.id }
     }
 
@@ -135,7 +135,7 @@ pub struct Place {
 }
 
 impl Content {
-    pub fn to_bytes(&self) -> Bytes {
+    pub(crate) fn to_bytes(&self) -> Bytes {
         self.encoded().into()
     }
 

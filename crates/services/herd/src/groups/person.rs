@@ -46,13 +46,13 @@ const MARK_LETTERS: usize = 8;
 
 impl PersonId {
     /// A prefix of the public key, used to distinguish users with the same nickname.
-    pub fn mark(self) -> String {
+    pub(crate) fn mark(self) -> String {
         let mut text = self.to_string();
         text.truncate(MARK_LETTERS);
         text
     }
 
-    pub fn has_signed(self, message: &[u8], signature: &Signature) -> bool {
+    pub(crate) fn has_signed(self, message: &[u8], signature: &Signature) -> bool {
         UnparsedPublicKey::new(&ED25519, self.0).verify(message, signature).is_ok()
     }
 }
@@ -85,7 +85,7 @@ impl FromStr for PersonId {
 
 impl Identity {
     /// Derives an identity from 32 secret bytes.
-    pub fn of_seed(seed: [u8; 32]) -> Self {
+    pub(crate) fn of_seed(seed: [u8; 32]) -> Self {
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
         let id = PersonId(pair.public_key().as_ref().try_into().expect("32 bytes"));
         let mut hash = Sha256::new_with_prefix(b"ovid herd: the key for what is encrypted");
@@ -99,25 +99,25 @@ impl Identity {
     }
 
     /// The secret seed, for storing in a key file.
-    pub fn seed(&self) -> [u8; 32] {
+    pub(crate) fn seed(&self) -> [u8; 32] {
         self.seed
     }
 
-    pub fn id(&self) -> PersonId {
+    pub(crate) fn id(&self) -> PersonId {
         self.id
     }
 
-    pub fn box_key(&self) -> BoxKey {
+    pub(crate) fn box_key(&self) -> BoxKey {
         BoxKey(PublicKey::from(&self.box_secret).to_bytes())
     }
 
-    pub fn sign(&self, message: &[u8]) -> Signature {
+    pub(crate) fn sign(&self, message: &[u8]) -> Signature {
         self.pair.sign(message).as_ref().try_into().expect("64 bytes")
     }
 
     /// The Diffie-Hellman secret that this user shares with the owner of `other`. Returns `None` if `other`
     /// is not a valid key.
-    pub fn common_secret(&self, other: BoxKey) -> Option<[u8; 32]> {
+    pub(crate) fn common_secret(&self, other: BoxKey) -> Option<[u8; 32]> {
         let shared = self.box_secret.diffie_hellman(&PublicKey::from(other.0));
         shared.was_contributory().then(|| shared.to_bytes())
     }
@@ -145,7 +145,7 @@ pub fn seed_letters(seed: [u8; 32]) -> String {
 }
 
 /// Decodes a seed from base32.
-pub fn read_seed(letters: &str) -> Option<[u8; 32]> {
+pub(crate) fn read_seed(letters: &str) -> Option<[u8; 32]> {
     from_base32(letters)
 }
 

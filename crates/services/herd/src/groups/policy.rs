@@ -39,9 +39,11 @@ use ovid_agent::sorted::SortedMap;
 use thiserror::Error;
 
 pub(super) use self::admission::Revocations;
-pub use self::changes::{MEMBERS_MAX, PolicyError};
+pub(crate) use self::changes::{MEMBERS_MAX, PolicyError};
 use self::setting::Register;
-pub use self::setting::{FOR_GOOD, NICK_BYTES_MAX, PolicyChange, Setting, TOPIC_BYTES_MAX, Ticket};
+#[cfg(test)]
+pub(crate) use self::setting::Ticket;
+pub(crate) use self::setting::{FOR_GOOD, NICK_BYTES_MAX, PolicyChange, Setting, TOPIC_BYTES_MAX};
 use self::view::View;
 use super::group::{Access, GroupRef};
 use super::message::{GroupId, Place};
@@ -141,7 +143,7 @@ encoded! { struct Mark(mark) }
 encoded! { struct SealedTopic { place, text } }
 
 /// How far a setting's timestamp may be ahead of the local clock.
-pub const AHEAD_MS_MAX: u64 = 5 * 60 * 1000;
+pub(crate) const AHEAD_MS_MAX: u64 = 5 * 60 * 1000;
 /// The maximum number of settings that wait for their author to be authorized.
 const POOL_MAX: usize = 100;
 /// The maximum number of users who can join through one open invitation.
@@ -168,11 +170,11 @@ impl GroupPolicy {
         Self { id: group.id(), group, view: View::of(founder, &settings), settings, topics: SortedMap::new() }
     }
 
-    pub fn group(&self) -> &GroupRef {
+    pub(crate) fn group(&self) -> &GroupRef {
         &self.group
     }
 
-    pub fn accept(&mut self, setting: Setting, now_ms: u64) -> Result<Changes, Refused> {
+    pub(crate) fn accept(&mut self, setting: Setting, now_ms: u64) -> Result<Changes, Refused> {
         let (register, author) = (setting.ruling.register(), setting.author);
         if !self.store(setting, now_ms)? {
             return Ok(Changes::default());
@@ -183,7 +185,7 @@ impl GroupPolicy {
     }
 
     /// Accepts a batch of settings, which is faster than accepting them one by one. Skips rejected settings.
-    pub fn merge(&mut self, settings: impl IntoIterator<Item = Setting>, now_ms: u64) -> Changes {
+    pub(crate) fn merge(&mut self, settings: impl IntoIterator<Item = Setting>, now_ms: u64) -> Changes {
         let before = self.fingerprint();
         for setting in settings {
             let _ = self.store(setting, now_ms);
@@ -194,7 +196,7 @@ impl GroupPolicy {
 
     /// Removes the settings that `me` created while the local clock was ahead, and returns copies signed with
     /// the current time. Other followers reject the originals.
-    pub fn set_again(&mut self, me: &Identity, now_ms: u64) -> Vec<Setting> {
+    pub(crate) fn set_again(&mut self, me: &Identity, now_ms: u64) -> Vec<Setting> {
         let is_ahead =
             |author, stored: &Stored| author == me.id() && stored.setting.time_ms > now_ms + AHEAD_MS_MAX;
         let ahead = self.settings.iter().filter(|((_, author), stored)| is_ahead(*author, stored));
@@ -205,7 +207,7 @@ impl GroupPolicy {
     }
 
     /// The valid settings, in an order in which another follower can accept them one by one.
-    pub fn settings(&self) -> impl Iterator<Item = &Setting> {
+    pub(crate) fn settings(&self) -> impl Iterator<Item = &Setting> {
         self.effective_settings().map(|stored| &stored.setting)
     }
 
@@ -215,7 +217,7 @@ impl GroupPolicy {
     /// settings arrive. An invalid setting can also replace a valid one by the same author, as when an
     /// existing member joins again with a closed invitation. The followers converge only if they exchange
     /// invalid settings too.
-    pub fn all_settings(&self) -> impl Iterator<Item = &Setting> {
+    pub(crate) fn all_settings(&self) -> impl Iterator<Item = &Setting> {
         self.settings.values().map(|stored| &stored.setting)
     }
 
@@ -228,7 +230,7 @@ impl GroupPolicy {
     }
 
     /// A hash of the valid settings, which followers compare to detect differences.
-    pub fn fingerprint(&self) -> u64 {
+    pub(crate) fn fingerprint(&self) -> u64 {
         self.effective_settings().fold(0, |sum, stored| {
             let part = stored.hash.first_chunk().expect("a hash has 32 bytes");
             sum.wrapping_add(u64::from_be_bytes(*part))
@@ -236,12 +238,12 @@ impl GroupPolicy {
     }
 
     /// The topic, or an empty string if there is none.
-    pub fn topic(&self) -> &str {
+    pub(crate) fn topic(&self) -> &str {
         self.view.topic.as_ref().map_or("", |(_, topic)| topic)
     }
 
     /// The user who set the topic, and when.
-    pub fn topic_setter(&self) -> Option<(PersonId, u64)> {
+    pub(crate) fn topic_setter(&self) -> Option<(PersonId, u64)> {
         let ((time_ms, _), _) = self.view.topic.as_ref()?;
         Some((self.view.topic_author?, *time_ms))
     }
@@ -273,7 +275,7 @@ impl GroupPolicy {
         self.view.can_moderate(person)
     }
 
-    pub fn role(&self, person: PersonId) -> Role {
+    pub(crate) fn role(&self, person: PersonId) -> Role {
         let is_member = match self.group.access() {
             Access::Open => true,
             Access::Founded => !self.view.is_removed(person),
@@ -291,7 +293,7 @@ impl GroupPolicy {
         }
     }
 
-    pub fn may_write(&self, person: PersonId, now_ms: u64) -> bool {
+    pub(crate) fn may_write(&self, person: PersonId, now_ms: u64) -> bool {
         match self.role(person) {
             Role::Founder | Role::Moderator => true,
             Role::Member => self.view.muted_until(person) <= now_ms,
@@ -301,17 +303,17 @@ impl GroupPolicy {
 
     /// Whether a user was allowed to write at `time_ms`. In a private group, a later removal does not change
     /// the result.
-    pub fn could_write(&self, person: PersonId, time_ms: u64) -> bool {
+    pub(crate) fn could_write(&self, person: PersonId, time_ms: u64) -> bool {
         let is_public = !matches!(self.group.access(), Access::Private { .. });
         self.view.could_write(person, time_ms) && !(is_public && self.is_removed(person))
     }
 
-    pub fn is_removed(&self, person: PersonId) -> bool {
+    pub(crate) fn is_removed(&self, person: PersonId) -> bool {
         self.view.is_removed(person)
     }
 
     /// The members of a private group whose encryption keys are known.
-    pub fn members(&self) -> &BTreeMap<PersonId, Member> {
+    pub(crate) fn members(&self) -> &BTreeMap<PersonId, Member> {
         &self.view.members
     }
 

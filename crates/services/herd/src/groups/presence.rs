@@ -58,10 +58,10 @@ pub enum Change {
     Changed(PersonId),
 }
 
-pub const NICK_BYTES_MAX: usize = 32;
+pub(crate) const NICK_BYTES_MAX: usize = 32;
 /// The maximum number of call tokens in a presence.
-pub const CALLS_MAX: usize = 16;
-pub const AWAY_BYTES_MAX: usize = 256;
+pub(crate) const CALLS_MAX: usize = 16;
+pub(crate) const AWAY_BYTES_MAX: usize = 256;
 const PEOPLE_MAX: usize = 10_000;
 const NODES_MAX: usize = 16;
 /// The renewal period in small groups.
@@ -79,7 +79,7 @@ impl Presence {
     }
 
     /// Whether the presence is well-formed and its author signed it for this group.
-    pub fn is_genuine(&self, group: GroupId) -> bool {
+    pub(crate) fn is_genuine(&self, group: GroupId) -> bool {
         self.nick.len() <= NICK_BYTES_MAX
             && self.away.as_ref().is_none_or(|away| away.len() <= AWAY_BYTES_MAX)
             && self.calls.len() <= CALLS_MAX
@@ -101,7 +101,7 @@ impl Presence {
 
 impl People {
     /// Whether accepting this presence would change anything. Does not check the signature.
-    pub fn is_new(&self, unix_ms: u64, presence: &Presence) -> bool {
+    pub(crate) fn is_new(&self, unix_ms: u64, presence: &Presence) -> bool {
         let known = self.people.get(&presence.from.author);
         let last = known.and_then(|person| person.nodes.get(&presence.from.start));
         presence.time_ms <= unix_ms + AHEAD_MS_MAX
@@ -111,7 +111,7 @@ impl People {
     }
 
     /// Applies a presence. The caller must have checked that it [is new](Self::is_new) and authentic.
-    pub fn accept(&mut self, unix_ms: u64, presence: Presence) -> Option<Change> {
+    pub(crate) fn accept(&mut self, unix_ms: u64, presence: Presence) -> Option<Change> {
         let id = presence.from.author;
         if self.people.len() >= PEOPLE_MAX && !self.people.contains_key(&id) {
             self.not_listed += 1;
@@ -145,7 +145,7 @@ impl People {
     }
 
     /// Marks the users whose presences have expired as offline.
-    pub fn expire(&mut self, unix_ms: u64) -> Vec<Change> {
+    pub(crate) fn expire(&mut self, unix_ms: u64) -> Vec<Change> {
         let mut left = Vec::new();
         for (id, person) in &mut self.people {
             if person.is_online && !person.is_there(unix_ms) {
@@ -162,22 +162,22 @@ impl People {
     }
 
     /// The online users.
-    pub fn online(&self) -> impl Iterator<Item = (PersonId, &Person)> {
+    pub(crate) fn online(&self) -> impl Iterator<Item = (PersonId, &Person)> {
         self.people.iter().filter(|(_, person)| person.is_online).map(|(id, person)| (*id, person))
     }
 
-    pub fn get(&self, id: PersonId) -> Option<&Person> {
+    pub(crate) fn get(&self, id: PersonId) -> Option<&Person> {
         self.people.get(&id)
     }
 
     /// The presences to send to a new neighbour: the latest one from each node of each online user.
-    pub fn for_newcomer(&self, unix_ms: u64) -> Vec<Presence> {
+    pub(crate) fn for_newcomer(&self, unix_ms: u64) -> Vec<Presence> {
         let nodes = self.online().flat_map(|(_, person)| person.nodes.values());
         nodes.filter(|node| node.ends_ms() > unix_ms).take(NEWCOMER_MAX).cloned().collect()
     }
 
     /// How often a node renews its presence.
-    pub fn period(&self) -> Duration {
+    pub(crate) fn period(&self) -> Duration {
         PERIOD.max(Duration::from_secs((self.people.len() / ANNOUNCEMENTS_PER_SECOND) as u64))
     }
 }
@@ -188,7 +188,7 @@ const NEWCOMER_MAX: usize = 500;
 
 impl Person {
     /// The latest presence from the user's node with the incarnation `start`.
-    pub fn said_by(&self, start: u64) -> Option<&Presence> {
+    pub(crate) fn said_by(&self, start: u64) -> Option<&Presence> {
         self.nodes.get(&start)
     }
 

@@ -9,7 +9,7 @@ use anyhow::Context;
 use memchr::memchr;
 
 /// How long a server may take to respond before it is considered hung.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 256 * 1024;
 
 /// A connection to a server's master port.
@@ -26,7 +26,7 @@ impl Master {
     }
 
     /// Like [`Master::connect`], for any address.
-    pub fn connect_to(address: SocketAddr) -> io::Result<Self> {
+    pub(crate) fn connect_to(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_millis(250)))?;

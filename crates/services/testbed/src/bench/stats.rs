@@ -34,7 +34,7 @@ pub fn sorted(samples: &[f64]) -> Vec<f64> {
 }
 
 /// The smallest and the largest sample.
-pub fn range(samples: &[f64]) -> (f64, f64) {
+pub(crate) fn range(samples: &[f64]) -> (f64, f64) {
     let sorted = sorted(samples);
     (sorted.first().copied().unwrap_or(f64::NAN), sorted.last().copied().unwrap_or(f64::NAN))
 }
@@ -47,22 +47,22 @@ pub fn as_f64(count: u64) -> f64 {
 
 /// A small seeded random number generator (`SplitMix64`) that makes benchmark runs repeatable.
 #[derive(Debug)]
-pub struct Shuffle(u64);
+pub(crate) struct Shuffle(u64);
 
 impl Shuffle {
     /// Creates a generator from a seed.
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// A random number below `limit`, which must not be zero.
-    pub fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN_RATIO);
         scramble(self.0) % limit
     }
 
     /// Shuffles the items in place.
-    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for index in (1..items.len()).rev() {
             let other = usize::try_from(self.below(index as u64 + 1)).expect("an index fits in usize");
             items.swap(index, other);

@@ -27,11 +27,11 @@ use crate::service::archive::Archive;
 use crate::service::change::{ACCESS_LEVEL, FEATURE_LEVEL};
 use crate::service::front::{Front, TOO_FEW_SHARDS, Turn};
 use crate::service::operator::Operator;
-use crate::service::{Command, LogRecord, Messenger, MessengerMessage, ShardCommand, State};
+use crate::service::{Command, Messenger, MessengerMessage, Record, ShardCommand, State};
 
 /// The agent `messenger/front`.
 #[derive(Debug)]
-pub struct ShardFront {
+pub(crate) struct ShardFront {
     chat: Messenger,
     /// The outputs of `chat`.
     outputs: Outbox<MessengerMessage>,
@@ -392,7 +392,7 @@ impl ShardFront {
 
     fn apply_next(&mut self, now: Time, shard: usize, out: &mut Outbox<MessengerMessage>) {
         let (shards, feed) = (self.shards(), &mut self.feeds[shard]);
-        let Some((LogRecord { life, number, at_ms, change }, receipt)) = feed.inbox.pop_front() else {
+        let Some((Record { life, number, at_ms, change }, receipt)) = feed.inbox.pop_front() else {
             return;
         };
         feed.position += 1;
@@ -480,12 +480,11 @@ impl ShardFront {
         for output in self.outputs.drain() {
             match output {
                 Output::Propose { record: bytes } => {
-                    let record =
-                        LogRecord::decode(&bytes).expect("the chat server has just encoded the record");
+                    let record = Record::decode(&bytes).expect("the chat server has just encoded the record");
                     if record.life != self.life {
                         // The router need not track the `Operator`'s proposals, because its callers resend a
                         // command that gets no response.
-                        self.feeds[0].propose(record, out);
+                        self.feeds[0].propose(&record, out);
                         continue;
                     }
                     if let Some(conn) = front.proposer(record.number) {
@@ -499,7 +498,7 @@ impl ShardFront {
                     };
                     let shard = marks.first().map_or(0, |(_, place)| view.shard_of(place.conversation));
                     self.router.add_sent(now, record.number, shard);
-                    self.feeds[shard].propose(record, out);
+                    self.feeds[shard].propose(&record, out);
                 }
                 Output::Barrier { token } => self.barriers.push_back((self.round + 1, token)),
                 output => out.push(output),

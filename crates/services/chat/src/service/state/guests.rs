@@ -18,13 +18,13 @@ encoded! { struct Home { cluster, user } }
 
 impl State {
     /// The home account of a user who is a guest.
-    pub fn home(&self, user: UserId) -> Option<&Home> {
+    pub(crate) fn home(&self, user: UserId) -> Option<&Home> {
         self.homes.get(&user)
     }
 
     /// Whether the user is a guest whose password hash is unknown, because they have never logged in here or
     /// the password is outdated.
-    pub fn has_never_logged_in(&self, user: UserId) -> bool {
+    pub(crate) fn has_never_logged_in(&self, user: UserId) -> bool {
         self.users.get(&user).is_some_and(|user| user.hash == HASH_UNKNOWN)
     }
 

@@ -165,7 +165,7 @@ impl Import {
 
 impl State {
     /// Returns a function that gives the user's import progress for a conversation of the cluster `from`.
-    pub fn imported(&self, user: UserId, from: &Origin) -> impl Fn(ConversationId) -> Progress {
+    pub(crate) fn imported(&self, user: UserId, from: &Origin) -> impl Fn(ConversationId) -> Progress {
         let source = Source::of(from);
         move |there| {
             let import = self.imports.get(&(user, source.clone(), there));
@@ -174,7 +174,7 @@ impl State {
     }
 
     /// The conversations of another cluster with imported messages that `user` has not read yet.
-    pub fn unread_imports(
+    pub(crate) fn unread_imports(
         &self,
         user: UserId,
         from: &Origin,

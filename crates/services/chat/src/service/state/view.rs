@@ -70,7 +70,7 @@ encoded! {
 impl State {
     /// Turns the directory's state into a view. [`merge`](Self::merge) adds the other shards.
     #[must_use]
-    pub fn into_view(mut self) -> Self {
+    pub(crate) fn into_view(mut self) -> Self {
         self.sharding.view = Some(View::default());
         for id in self.sharding.rosters.keys().copied().collect::<Vec<_>>() {
             self.sharding.compare_copy(id);
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Adds the state of another shard to a view.
-    pub fn merge(&mut self, shard: usize, other: &Self) {
+    pub(crate) fn merge(&mut self, shard: usize, other: &Self) {
         for (&id, &version) in &other.sharding.copies {
             self.note_copy(id, version);
             let Some(copy) = other.conversation(id) else { continue };

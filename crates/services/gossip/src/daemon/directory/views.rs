@@ -6,20 +6,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::sync::LazyLock;
 
-use ovid_agent::sorted::SortedMap;
-
 use super::super::acl::Resource;
 use super::super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
-use super::super::spec::{ServiceSpec, TaggedAddress};
 use super::names::Named;
-use super::{Directory, Entry, Indexed, Indexes, LIVENESS};
+use super::{Directory, Entry, Indexes, LIVENESS};
 
 /// A service instance with the member that runs it.
 #[derive(Clone, Copy, Debug)]
 pub struct Instance<'a> {
     pub member: &'a Member,
     pub service: &'a Service,
-    stored: &'a Indexed<ServiceSpec>,
+    indexes: Indexes,
     entry: &'a Entry,
 }
 
@@ -37,22 +34,22 @@ pub enum Host<'a> {
 
 impl Directory {
     /// The name of this member.
-    pub fn own(&self) -> &str {
+    pub(crate) fn own(&self) -> &str {
         &self.own
     }
 
-    pub fn overlay(&self) -> &str {
+    pub(crate) fn overlay(&self) -> &str {
         &self.overlay
     }
 
     /// All members, including those that have left.
-    pub fn members(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
         self.visible_entries()
             .filter(|entry| entry.external.is_none())
             .filter_map(|entry| entry.member.as_ref())
     }
 
-    pub fn member(&self, name: &str) -> Option<&Member> {
+    pub(crate) fn member(&self, name: &str) -> Option<&Member> {
         self.visible_entry(name).filter(|entry| entry.external.is_none())?.member.as_ref()
     }
 
@@ -66,7 +63,7 @@ impl Directory {
     }
 
     /// Looks up a member in the catalog by name, ignoring case.
-    pub fn member_in_any_case(&self, name: &str) -> Option<&Member> {
+    pub(crate) fn member_in_any_case(&self, name: &str) -> Option<&Member> {
         self.node(name).or_else(|| self.nodes().find(|member| member.name.eq_ignore_ascii_case(name)))
     }
 
@@ -81,12 +78,12 @@ impl Directory {
     }
 
     /// The instances of the service `name`, ignoring case.
-    pub fn instances(&self, name: &str) -> impl Iterator<Item = Instance<'_>> {
+    pub(crate) fn instances(&self, name: &str) -> impl Iterator<Item = Instance<'_>> {
         self.instances_of(self.names.get(name))
     }
 
     /// The instances of a name returned by [`Self::names`].
-    pub fn instances_of_name<'a>(&'a self, name: Name<'a>) -> impl Iterator<Item = Instance<'a>> {
+    pub(crate) fn instances_of_name<'a>(&'a self, name: Name<'a>) -> impl Iterator<Item = Instance<'a>> {
         self.instances_of(Some(name.0))
     }
 
@@ -96,12 +93,12 @@ impl Directory {
     }
 
     /// The services of a member.
-    pub fn services_of(&self, member: &str) -> impl Iterator<Item = Instance<'_>> {
+    pub(crate) fn services_of(&self, member: &str) -> impl Iterator<Item = Instance<'_>> {
         self.visible_entry(member).into_iter().flat_map(Instance::all_of).filter(|it| self.shows(it))
     }
 
     /// All service instances, grouped by member.
-    pub fn all_instances(&self) -> impl Iterator<Item = Instance<'_>> {
+    pub(crate) fn all_instances(&self) -> impl Iterator<Item = Instance<'_>> {
         self.visible_entries().flat_map(Instance::all_of).filter(|it| self.shows(it))
     }
 
@@ -110,7 +107,7 @@ impl Directory {
     }
 
     /// The checks of a member and its services, excluding the built-in [`liveness`] check.
-    pub fn checks_of(&self, member: &str) -> impl Iterator<Item = &Check> {
+    pub(crate) fn checks_of(&self, member: &str) -> impl Iterator<Item = &Check> {
         let entry = self.visible_entry(member).filter(|entry| entry.listed().is_some());
         entry.into_iter().flat_map(move |entry| {
             entry.checks.values().map(Deref::deref).filter(move |check| self.shows_check(entry, check))
@@ -138,7 +135,7 @@ impl Directory {
     }
 
     /// The events whose filters match this member.
-    pub fn own_events(&self) -> impl Iterator<Item = &Event> {
+    pub(crate) fn own_events(&self) -> impl Iterator<Item = &Event> {
         let own = self.events.iter().filter(|known| known.matches_own);
         own.map(|known| &known.event).filter(|event| self.shows_event(event))
     }
@@ -168,38 +165,39 @@ impl Directory {
 impl<'a> Instance<'a> {
     fn of(entry: &'a Entry, id: &str) -> Option<Self> {
         let stored = entry.services.get(id)?;
-        Some(Self { member: entry.listed()?, service: stored, stored, entry })
+        Some(Self { member: entry.listed()?, service: stored, indexes: stored.indexes, entry })
     }
 
     pub(in crate::daemon) fn indexes(self) -> Indexes {
-        self.stored.indexes
-    }
-
-    pub(in crate::daemon) fn tagged_addresses(self) -> &'a SortedMap<String, TaggedAddress> {
-        &self.stored.tagged_addresses
+        self.indexes
     }
 
     fn all_of(entry: &'a Entry) -> impl Iterator<Item = Self> {
         let member = entry.listed().into_iter();
         member.flat_map(move |member| {
-            entry.services.values().map(move |stored| Self { member, service: stored, stored, entry })
+            entry.services.values().map(move |stored| Self {
+                member,
+                service: stored,
+                indexes: stored.indexes,
+                entry,
+            })
         })
     }
 
     /// The member-level checks followed by the service's checks, excluding the built-in [`liveness`] check.
-    pub fn checks(self) -> impl Iterator<Item = &'a Check> {
+    pub(crate) fn checks(self) -> impl Iterator<Item = &'a Check> {
         let ids = ["", &*self.service.id].into_iter().filter_map(|service| self.entry.checks_of.get(service));
         ids.flatten().filter_map(|id| self.entry.checks.get(id).map(Deref::deref))
     }
 
     /// The worst status among the instance's checks and its member's liveness.
-    pub fn status(self) -> Status {
+    pub(crate) fn status(self) -> Status {
         let checks = self.checks().map(|check| check.status).max().unwrap_or(Status::Passing);
         checks.max(liveness(self.member).status)
     }
 
     /// The host at which clients reach the instance.
-    pub fn host(self) -> Host<'a> {
+    pub(crate) fn host(self) -> Host<'a> {
         let address = &*self.service.address;
         if address.is_empty() {
             return self.entry.host_of(self.member);
@@ -208,7 +206,7 @@ impl<'a> Instance<'a> {
     }
 
     /// The instance's address as `host:port`.
-    pub fn target(self) -> String {
+    pub(crate) fn target(self) -> String {
         match self.host() {
             Host::Ip(ip) => SocketAddr::new(ip, self.service.port).to_string(),
             Host::Name(name) => format!("{name}:{}", self.service.port),
@@ -216,7 +214,7 @@ impl<'a> Instance<'a> {
     }
 
     /// Whether the instance has `tag`, ignoring case.
-    pub fn has_tag(self, tag: &str) -> bool {
+    pub(crate) fn has_tag(self, tag: &str) -> bool {
         self.service.tags.iter().any(|known| known.eq_ignore_ascii_case(tag))
     }
 }
@@ -228,7 +226,7 @@ impl<'a> Name<'a> {
     }
 
     /// The tags of all instances with this name, sorted.
-    pub fn tags(self) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn tags(self) -> impl Iterator<Item = &'a str> {
         self.0.tags.keys().map(String::as_str)
     }
 }

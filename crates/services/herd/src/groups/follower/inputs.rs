@@ -12,7 +12,7 @@ use crate::groups::clock::Moment;
 use crate::groups::group::Access;
 use crate::groups::history::Refused;
 use crate::groups::message::{Message, MessageId};
-use crate::groups::packet::{Extension, Packet};
+use crate::groups::packet::Packet;
 use crate::groups::policy::{self, GroupPolicy, Setting};
 use crate::groups::presence::{Change, Presence};
 
@@ -20,7 +20,7 @@ use crate::groups::presence::{Change, Presence};
 const SETTINGS_MAX: usize = 500;
 
 impl Follower {
-    pub fn link_up(&mut self, at: Moment, me: &Me, neighbour: SocketAddr) {
+    pub(crate) fn link_up(&mut self, at: Moment, me: &Me, neighbour: SocketAddr) {
         if self.repair.link_up(neighbour) {
             // This is the first neighbour, so earlier announcements reached no one.
             self.announce(at, me);
@@ -32,12 +32,12 @@ impl Follower {
         self.broadcast_join_request(me);
     }
 
-    pub fn link_down(&mut self, neighbour: SocketAddr) {
+    pub(crate) fn link_down(&mut self, neighbour: SocketAddr) {
         self.repair.link_down(neighbour);
     }
 
     /// Handles a broadcast. A broadcast never gets a reply, because its source can be forged.
-    pub fn received_by_all(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
+    pub(crate) fn received_by_all(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
         match self.read_packet(at, me, bytes) {
             Some(Packet::Message(message)) => {
                 self.take(at, message, false);
@@ -51,7 +51,7 @@ impl Follower {
     }
 
     /// Handles a packet that was sent directly. Only neighbours may send such packets.
-    pub fn received(&mut self, at: Moment, me: &Me, from: SocketAddr, bytes: &Bytes) {
+    pub(crate) fn received(&mut self, at: Moment, me: &Me, from: SocketAddr, bytes: &Bytes) {
         match self.read_packet(at, me, bytes) {
             Some(_) if !self.repair.is_neighbour(from) => self.counts.misunderstood += 1,
             Some(Packet::People(people)) => {
@@ -77,7 +77,7 @@ impl Follower {
         self.settle(at, me);
     }
 
-    pub fn timeout(&mut self, at: Moment, me: &Me) {
+    pub(crate) fn timeout(&mut self, at: Moment, me: &Me) {
         if self.announce_at <= at.now {
             self.announce(at, me);
         }
@@ -96,7 +96,7 @@ impl Follower {
     }
 
     /// The time at which [`Follower::timeout`] must be called next.
-    pub fn deadline(&self) -> Time {
+    pub(crate) fn deadline(&self) -> Time {
         let due = self.announce_at.min(self.expire_at);
         [self.history.deadline(), self.repair.deadline(), self.encryption.deadline()]
             .into_iter()
@@ -104,46 +104,42 @@ impl Follower {
             .fold(due, Time::min)
     }
 
-    pub fn next_transmission(&mut self) -> Option<Transmission> {
+    pub(crate) fn next_transmission(&mut self) -> Option<Transmission> {
         self.sends.pop_front()
     }
 
-    pub fn next_event(&mut self) -> Option<FollowerEvent> {
+    pub(crate) fn next_event(&mut self) -> Option<FollowerEvent> {
         self.events.pop_front()
     }
 
     /// The messages that were evicted from the history and must be deleted from disk.
-    pub fn take_dropped(&mut self) -> Vec<MessageId> {
+    pub(crate) fn take_dropped(&mut self) -> Vec<MessageId> {
         self.history.take_dropped()
     }
 }
 
 impl Follower {
-    /// Decrypts and decodes a packet. Returns `None` if it is malformed or is an `Extension`, which this
-    /// function handles itself.
+    /// Decrypts and decodes a packet. Receipts, grants and vouches mean the same however they arrive, so this
+    /// function handles them itself. Returns `None` for those, and for a malformed packet.
     pub(super) fn read_packet(&mut self, at: Moment, me: &Me, bytes: &Bytes) -> Option<Packet> {
         let bytes = self.encryption.open_packet(bytes).unwrap_or_default();
-        self.mail.sender = None;
-        if let Ok(packet) = Reader::copying(&bytes).read_all() {
-            self.mail.sender = match &packet {
-                Packet::Message(message) => Some(message.id.stream.author),
-                Packet::Presence(presence) => Some(presence.from.author),
-                Packet::Settings { settings, .. } => settings.first().map(|setting| setting.author),
-                _ => None,
-            };
-            return Some(packet);
-        }
-        match Reader::copying(&bytes).read_all() {
-            Ok(Extension::Receipt(receipt)) => {
-                self.mail.sender = Some(receipt.author);
-                self.take_receipt(me.identity.id(), &receipt);
-            }
-            Ok(Extension::Grant(settings, key)) => {
+        let packet = Reader::copying(&bytes).read_all().ok();
+        self.mail.sender = match &packet {
+            Some(Packet::Message(message)) => Some(message.id.stream.author),
+            Some(Packet::Presence(presence)) => Some(presence.from.author),
+            Some(Packet::Settings { settings, .. }) => settings.first().map(|setting| setting.author),
+            Some(Packet::Receipt(receipt)) => Some(receipt.author),
+            _ => None,
+        };
+        match packet {
+            Some(Packet::Receipt(receipt)) => self.take_receipt(me.identity.id(), &receipt),
+            Some(Packet::Grant(settings, key)) => {
                 self.take_settings(at, settings);
                 self.take_grant(at.now, me, &key);
             }
-            Ok(Extension::Vouch(vouch)) => self.take_vouch(at, vouch),
-            Err(_) => self.counts.misunderstood += 1,
+            Some(Packet::Vouch(vouch)) => self.take_vouch(at, vouch),
+            Some(packet) => return Some(packet),
+            None => self.counts.misunderstood += 1,
         }
         None
     }
@@ -233,12 +229,12 @@ impl Follower {
         }
     }
 
-    pub(super) fn send_to_all(&mut self, packet: &impl Encoded) {
+    pub(super) fn send_to_all(&mut self, packet: &Packet) {
         let bytes = self.encryption.seal_packet(packet.encoded());
         self.sends.push_back(Transmission::ToAll(bytes));
     }
 
-    pub(super) fn send(&mut self, to: SocketAddr, packet: &impl Encoded) {
+    pub(super) fn send(&mut self, to: SocketAddr, packet: &Packet) {
         let bytes = self.encryption.seal_packet(packet.encoded());
         self.sends.push_back(Transmission::To(to, bytes));
     }

@@ -38,7 +38,7 @@ const GRANT_PARTS_MAX: usize = 5;
 impl Keyring {
     /// Builds a request for the keys in `wanted`, or for all keys if the list is empty. Any node in the group
     /// can answer it. Returns `None` in a public group, which has no keys.
-    pub fn request(&self, me: &Identity, wanted: &[KeyId], fresh: [u8; 32]) -> Option<Bytes> {
+    pub(crate) fn request(&self, me: &Identity, wanted: &[KeyId], fresh: [u8; 32]) -> Option<Bytes> {
         let wanted = wanted[..wanted.len().min(WANTED_MAX)].to_vec();
         let signature = me.sign(&signed(self.group.id(), &wanted));
         let request = Request { requester: me.id(), wanted, signature };
@@ -56,7 +56,7 @@ impl Keyring {
 
     /// Builds the responses to a request. There are none if the requester is not a member, or is not entitled
     /// to any of the requested keys.
-    pub fn answer(
+    pub(crate) fn answer(
         &self,
         policy: &GroupPolicy,
         request: &[u8],
@@ -83,7 +83,7 @@ impl Keyring {
     /// Adds the keys from a response and returns the new ones. The sender does not matter, because each key
     /// is signed by its creator. If the keyring is full, the received keys are ignored, so that responses
     /// cannot evict existing keys.
-    pub fn take_answer(&mut self, me: &Identity, answer: &[u8]) -> Vec<KeyId> {
+    pub(crate) fn take_answer(&mut self, me: &Identity, answer: &[u8]) -> Vec<KeyId> {
         let Ok(Response { ephemeral, sealed }) = Reader::copying(answer).read_all() else {
             return Vec::new();
         };

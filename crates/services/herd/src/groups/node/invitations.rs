@@ -22,7 +22,7 @@ use crate::groups::stored::read;
 /// The limits of an invitation. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct InvitationLimits {
+pub(crate) struct InvitationLimits {
     /// How many users can join with the invitation.
     pub uses: Option<u32>,
     pub lasts: Option<Duration>,
@@ -65,13 +65,13 @@ const SENDERS_MAX: usize = 10_000;
 
 impl Node {
     /// Creates an invitation to a private group, and records it as open in the group's policy.
-    pub fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
+    pub(crate) fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
         self.invite_limited(now, id, InvitationLimits::default())
     }
 
     /// Creates an invitation. If it has limits, a holder becomes a member only once this node receives their
     /// request to join.
-    pub fn invite_limited(
+    pub(crate) fn invite_limited(
         &mut self,
         now: Time,
         id: GroupId,
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Closes one or all of a group's invitations. Users who have already joined stay members.
-    pub fn close_invitations(
+    pub(crate) fn close_invitations(
         &mut self,
         now: Time,
         id: GroupId,
@@ -190,7 +190,7 @@ impl Node {
     }
 
     /// The invitations that other users have sent, each with its sender.
-    pub fn invitations(&self) -> impl Iterator<Item = (PersonId, &Invitation)> {
+    pub(crate) fn invitations(&self) -> impl Iterator<Item = (PersonId, &Invitation)> {
         let senders = self.invitations.iter().filter(|(from, _)| !self.is_ignored(**from));
         let others = senders.filter(|(from, _)| **from != self.me.identity.id());
         others.flat_map(|(from, received)| received.iter().map(|(_, invitation)| (*from, invitation)))

@@ -43,7 +43,7 @@ pub enum Delivery {
 /// Signals that the connection state, or a delivery state in a group, may have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum StatusEvent {
+pub(crate) enum StatusEvent {
     Connection,
     Delivery(GroupId),
 }
@@ -60,23 +60,23 @@ pub struct Membership {
 pub(crate) const NOT_ADMITTED: &str = ". You are not a member yet: wait until the inviter's node is online";
 
 impl Node {
-    pub fn next_status(&mut self) -> Option<StatusEvent> {
+    pub(crate) fn next_status(&mut self) -> Option<StatusEvent> {
         self.status.pop_first()
     }
 
-    pub fn connection(&self) -> Connection {
+    pub(crate) fn connection(&self) -> Connection {
         self.connection
     }
 
     /// The other nodes that this node uses as relays, whether or not they are reachable. A host name appears
     /// as its [placeholder](ovid_agent::grid::hosts).
-    pub fn relay_addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn relay_addresses(&self) -> Vec<SocketAddr> {
         self.relays.addresses().collect()
     }
 
     /// The delivery state of one of the user's messages. Public groups have no receipts, so their messages
     /// have a state only until the node connects to another follower.
-    pub fn delivery(&self, id: GroupId, message: MessageId) -> Option<Delivery> {
+    pub(crate) fn delivery(&self, id: GroupId, message: MessageId) -> Option<Delivery> {
         let (group, me) = (self.groups.get(&id)?, self.me.identity.id());
         let (follower, author) = (&group.follower, message.stream.author);
         let message =
@@ -114,7 +114,7 @@ impl Node {
     }
 
     /// The members of a private group or direct conversation, or the online users of a public group.
-    pub fn members(&self, id: GroupId) -> Vec<Membership> {
+    pub(crate) fn members(&self, id: GroupId) -> Vec<Membership> {
         let Some(group) = self.groups.get(&id) else { return Vec::new() };
         let follower = &group.follower;
         let mut people: Vec<PersonId> = match follower.group().access() {
@@ -129,7 +129,7 @@ impl Node {
     }
 
     /// A sentence that says who can read a group.
-    pub fn about(&self, id: GroupId) -> String {
+    pub(crate) fn about(&self, id: GroupId) -> String {
         let Some(group) = self.groups.get(&id) else { return String::new() };
         let (label, me, policy) = (self.label(id), self.me.identity.id(), group.follower.policy());
         let mut invitations = self.invitations_named(policy.group().name());

@@ -29,7 +29,7 @@ impl Node {
     /// Follows a group by name or by invitation. This is idempotent. If the user has received an invitation
     /// to a private group of that name, the name refers to that group. Fails if the user has invitations to
     /// several different groups of that name.
-    pub fn follow(&mut self, now: Time, text: &str) -> Result<GroupId, CommandError> {
+    pub(crate) fn follow(&mut self, now: Time, text: &str) -> Result<GroupId, CommandError> {
         let text = text.trim();
         if text.starts_with(INVITATION_PREFIX) {
             let invitation: Invitation = text.parse()?;
@@ -60,13 +60,13 @@ impl Node {
     }
 
     /// Follows the public group of this name, even if a private group has the same name.
-    pub fn follow_public(&mut self, now: Time, name: &str) -> Result<GroupId, CommandError> {
+    pub(crate) fn follow_public(&mut self, now: Time, name: &str) -> Result<GroupId, CommandError> {
         self.add_new(now, name.strip_prefix('#').unwrap_or(name).parse()?, &[])
     }
 
     /// Creates a group, either private or public. A public group's name gets a suffix that is derived from
     /// the founder's key.
-    pub fn found(&mut self, now: Time, name: &str, is_private: bool) -> Result<GroupId, CommandError> {
+    pub(crate) fn found(&mut self, now: Time, name: &str, is_private: bool) -> Result<GroupId, CommandError> {
         let me = self.me.identity.id();
         if !is_private {
             return self.add_new(now, GroupRef::founded(name, me)?, &[]);
@@ -100,7 +100,7 @@ impl Node {
     }
 
     /// Opens the direct conversation with a user whom this node has met.
-    pub fn follow_person(&mut self, now: Time, person: PersonId) -> Result<GroupId, CommandError> {
+    pub(crate) fn follow_person(&mut self, now: Time, person: PersonId) -> Result<GroupId, CommandError> {
         if let Some(id) = self.find_direct(person) {
             return Ok(id);
         }
@@ -211,7 +211,7 @@ impl Node {
     }
 
     /// Unfollows a group and deletes its messages. The mail in the outbox is still delivered.
-    pub fn unfollow(&mut self, now: Time, id: GroupId) -> Result<(), CommandError> {
+    pub(crate) fn unfollow(&mut self, now: Time, id: GroupId) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
         group.follower.say_farewell(at, &self.me);

@@ -12,10 +12,7 @@ import sys
 sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
 
 from ovid_grader.commands.main import main
-from ovid_master import aliases
 from ovid_master.system.calling import quiet_on_closed_pipe
-
-__getattr__ = aliases.released_names("grading")
 
 if __name__ == "__main__":
     gc.freeze()  # No collection, not even the one at the exit, need visit the modules' objects.

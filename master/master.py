@@ -6,13 +6,8 @@ ARCHITECTURE.md describes the packages in ovid_master.
 
 import sys
 
-from ovid_master import aliases
-
 # The grader calls `program` in its sandbox.
 from ovid_master.commands.main import program
-
-aliases.install()
-__getattr__ = aliases.released_names("master")
 
 if __name__ == "__main__":
     sys.exit(program())

@@ -39,7 +39,7 @@ END
 """
 # A loaded machine can take longer to start a fake server than the lab allows.
 PATIENT_START = f"""
-import runner
+from ovid_master.run import runner
 def connects(grid, server, ends_at, connects=runner.connects):
     return connects(grid, server, ends_at) or (
         server.process.is_running() and connects(grid, server, ends_at + {PATIENCE_SECONDS / 2})
@@ -138,14 +138,16 @@ class MasterTest(unittest.TestCase):
         """The master's command line. `tuned` sets limits of its modules, as in grid_CRASH_SECONDS=0.1."""
         head = [sys.executable, str(MASTER / "master.py")]
         if tuned or is_patient:
-            lines = [f"import sys; sys.path.insert(0, {str(MASTER)!r}); import master"]
+            lines = [
+                f"import sys; sys.path.insert(0, {str(MASTER)!r}); from ovid_master.commands.main import main"
+            ]
             lines += [PATIENT_START] * is_patient
             for name, value in tuned.items():
                 module, _, constant = name.partition("_")
-                lines.append(
-                    f"import {module}; assert hasattr({module}, {constant!r}); {module}.{constant} = {value!r}"
-                )
-            head = [sys.executable, "-c", "\n".join([*lines, "sys.exit(master.main(sys.argv[1:]))"])]
+                (path,) = MASTER.glob(f"ovid_master/*/{module}.py")
+                lines.append(f"from ovid_master.{path.parent.name} import {module}")
+                lines.append(f"assert hasattr({module}, {constant!r}); {module}.{constant} = {value!r}")
+            head = [sys.executable, "-c", "\n".join([*lines, "sys.exit(main(sys.argv[1:]))"])]
         return [
             *head,
             "--directory",

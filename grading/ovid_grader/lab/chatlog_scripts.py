@@ -14,9 +14,6 @@ from ovid_grader.lab.chatlog_search import SearchScript
 from ovid_grader.lab.chatlog_steps import *  # noqa: F403
 
 EPISODES = 3
-# Deprecated, and without effect.
-CRASH_STEPS, TAKEOVER_STEPS = range(1, 9), range(1, 15)
-WALK_ROUNDS, STALE_SHARE, LATE_VOTE_MS = 30, 0.3, (300, 900)
 
 
 class Script(SearchScript):
@@ -100,15 +97,3 @@ class Script(SearchScript):
             self._sleep(0, 250)
         self._add("reset * *", "heal")
         self._await(self._open)
-
-    def walk(
-        self, rounds: int = WALK_ROUNDS, has_minority: bool = False, restart_share: float = 0.0
-    ) -> list[str]:
-        """Deprecated: use `quorums`."""
-        return self.quorums(5)
-
-    def crash_points(self) -> list[str]:
-        """Deprecated: use `quorums`."""
-        return self.quorums(3)
-
-    takeovers = crash_points

@@ -20,7 +20,7 @@ FILE = "lab.json"
 # What a verb does.
 START, SEND, CRASH, CRASH_LATER, AWAIT = "start", "send", "crash", "crash later", "await"
 DOES = (SEND, START, CRASH, CRASH_LATER, AWAIT)
-# Who gets a line. Without written ids the master chooses: head and tail are the highest and the lowest living id.
+# The recipient of a line. Without written ids the master chooses: head and tail are the highest and the lowest living id.
 BY_ID, HEAD, TAIL, NTH = "id", "head", "tail", "nth"
 TARGETS = (HEAD, TAIL, NTH)
 # How long the master waits for an answer: until it is there, for the pause after the line at most, or not at all.
@@ -93,11 +93,6 @@ class LabVerb:
         words = b"|".join(re.escape(word.encode()) for word in (self.answer, *self.other_answers))
         return re.compile(rb"(?:" + words + rb")(?: .*)?")
 
-    @property
-    def effect(self) -> str:
-        """Deprecated: use `does`."""
-        return self.does
-
     def takes_rest(self) -> bool:
         """Whether the last argument is the rest of the line."""
         return any("..." in name for name in self.arguments)
@@ -149,10 +144,6 @@ class LabFile:
     # Patterns for the lab's files that the grader writes over a submission.
     files: tuple[str, ...] = ()
 
-    def usage(self, verb: LabVerb) -> str:
-        """Deprecated: use `LabVerb.usage`."""
-        return verb.usage(self.has_ids)
-
     def awaited_as(self, word: str) -> set[str]:
         """`word`, and the first answer of each `await` verb that accepts it. Requests are filed under that answer."""
         waiting = (verb for verb in self.verbs.values() if verb.does == AWAIT and verb.is_answered_by(word))
@@ -175,7 +166,7 @@ def read(folder: Path) -> LabFile:
 
 
 def parse(text: str, name: str, path: str) -> LabFile:
-    """The lab that `text` describes; `path` stands in messages."""
+    """The lab that `text` describes; `path` appears in messages."""
     return _Reader(text, printable(path)).lab(name)
 
 

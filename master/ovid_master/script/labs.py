@@ -15,8 +15,6 @@ from ovid_master.script import faults, lab_file
 from ovid_master.script.lab_file import CRASH, SEND, START, LabFile, LabMistake, LabVerb
 from ovid_master.system.text import plain
 
-Verb = LabVerb  # Deprecated.
-
 
 @dataclass(frozen=True)
 class Lab:

@@ -22,9 +22,6 @@ class Survey:
     has_mistakes: bool = False
 
 
-commands = read_through  # Deprecated.
-
-
 def opening(data: bytes, lab: Lab | lab_file.LabFile) -> list[str]:
     """The first lines of a script, as long as they only start servers."""
     commands = (each for _, each in read_through(data, lab) if not isinstance(each, Mistake))

@@ -1,7 +1,6 @@
 """Parked links, quorum schedules in scripts, and the story of a failure's rounds."""
 
 import json
-import random
 import subprocess
 import sys
 import unittest
@@ -11,7 +10,7 @@ from grading_support import CHECKOUT, grade
 from labs.test_model_paxos import Run
 from probe_support import START
 
-from ovid_grader.lab import chatlog_scripts, lab_folder, lab_model
+from ovid_grader.lab import lab_folder, lab_model
 from ovid_grader.lab.history import END, Event, History
 from ovid_master.script import labs, survey
 from ovid_master.script.script import Mistake, read_through
@@ -69,11 +68,6 @@ class Scripts(unittest.TestCase):
     def test_a_lab_with_bounded_delays_cannot_park(self):
         found = survey.survey(b"park * *\n", labs.find("bayou"))
         self.assertIn("delays of at most 100 ms", found.objections[1])
-
-    def test_the_scenes_of_earlier_versions_give_quorum_schedules(self):
-        for name in ("walk", "crash_points", "takeovers"):
-            lines = getattr(chatlog_scripts.Script(random.Random(1)), name)()
-            self.assertEqual(sum(line.startswith("quorum ") for line in lines), 1)
 
 
 class Model(unittest.TestCase):

@@ -6,7 +6,7 @@ waiting), `connection` and `process` (one server's socket and process group), `r
 all that others wrote, `promises` and `survey` for `--dry-run`.
 
 `network` isolates the servers on `hosts` and injects `faults` through the `relay`. For `--trace`, `capture` records
-the run and `tracing` converts it. All of them take the time from `clock`, which `virtual_time` can replace.
+the run, and ovid converts it. All of them take the time from `clock`, which `virtual_time` can replace.
 """
 
 import os

@@ -5,11 +5,11 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use ovid_agent::text::{self, printable};
 use ovid_trace::stats::Stats;
-use ovid_trace::{History, Trace, page, shiviz};
+use ovid_trace::{History, Trace, capture, page, shiviz};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -46,10 +46,11 @@ pub(super) enum TraceCommand {
         #[command(flatten)]
         traces: TraceArgs,
     },
-    /// For the master: decode the well-known protocols in the capture on standard input
-    #[cfg(feature = "tester")]
-    #[command(hide = true)]
-    Decode,
+    /// Turn the raw capture of a lab's run into its trace and its log.txt, if the master could not
+    Convert {
+        /// The folder with the file run.capture, which is replaced
+        folder: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -81,12 +82,13 @@ pub(super) fn run(command: &TraceCommand) -> anyhow::Result<ExitCode> {
             let stats = Stats::of(&traces.history()?);
             write(Path::new("-"), |out| write!(out, "{stats}"))?;
         }
-        #[cfg(feature = "tester")]
-        TraceCommand::Decode => {
-            let capture = io::read_to_string(io::stdin()).context("cannot read the capture")?;
-            write(Path::new("-"), |out| {
-                writeln!(out, "{}", ovid_trace::capture::decode(capture.as_bytes()))
-            })?;
+        TraceCommand::Convert { folder } => {
+            let path = folder.join(capture::FILE);
+            // A server may have put a link or a pipe there.
+            let is_file = path.symlink_metadata().is_ok_and(|it| it.is_file());
+            ensure!(is_file, "{} is not a file; name a folder of the master's --trace", path.display());
+            capture::convert_with_server_traces(folder)
+                .with_context(|| format!("cannot convert {}", path.display()))?;
         }
     }
     Ok(ExitCode::SUCCESS)

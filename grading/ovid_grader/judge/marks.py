@@ -17,6 +17,7 @@ from ovid_grader.judge.traces import MASTER_TRACE
 from ovid_grader.lab import history
 from ovid_grader.lab.history import Event
 from ovid_grader.lab.lab_model import EVIDENCE_MAX
+from ovid_master.system.text import encode
 
 Record = dict[str, Any]
 
@@ -75,7 +76,7 @@ def _evidence(events: list[Record], wanted: Event) -> tuple[int, Record]:
     at_ns = round(wanted.at * 1e6) * 1000
     server = "master" if wanted.server < 0 else str(wanted.server)
     label = f"evidence: line {wanted.line}: {wanted.text or wanted.kind}"
-    texts = (None, wanted.text.encode(errors="replace").decode(), f"fault: {wanted.text}")
+    texts = (None, encode(wanted.text).decode(errors="backslashreplace"), f"fault: {wanted.text}")
     same = [
         index
         for index, event in enumerate(events)

@@ -12,12 +12,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from ovid_grader.judge.findings import ROUNDS, Finding
+from ovid_grader.judge.marks import Record
 from ovid_grader.judge.traces import MASTER_TRACE
 from ovid_grader.lab.history import HEARD, Violation
 from ovid_master.script import faults
 from ovid_master.system.text import clipped, printable
-from ovid_master.trace.trace_traffic import MASTER, Record
 
+MASTER = "master"  # its row in a trace
 ROUNDS_MAX, SENTENCES_MAX, CHARACTERS_MAX = 8, 8, 60
 
 

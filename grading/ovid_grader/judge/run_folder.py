@@ -14,6 +14,7 @@ from pathlib import Path
 from ovid_grader.judge import traces
 from ovid_grader.judge.findings import TRACE, Finding, for_operator
 from ovid_grader.sandbox.work_folder import remove_tree
+from ovid_master.system import trace_files
 from ovid_master.system.text import encode, printable
 
 DEFAULT, NONE = "ovid-runs", "none"
@@ -74,7 +75,8 @@ class RunFolder:
 def _take(files: str, folder: Path, test: str, command: str) -> None:
     if traces.has_trace(files) and (problem := traces.draw(files, str(folder / PAGE), test, command)):
         with open(folder / VERDICT, "ab") as file:
-            file.write(encode(f"no page: {problem}\n"))
+            has_log = os.path.exists(os.path.join(files, trace_files.LOG))
+            file.write(encode(f"no page{'' if has_log else ' and no log'}: {problem}\n"))
     for path in Path(files).iterdir():
         if path.suffix != ".jsonl" and path.stat().st_size:
             shutil.move(path, folder / path.name)

@@ -18,6 +18,7 @@ from ovid_grader.judge import (
     search,
     second_opinion,
     silence,
+    traces,
     verdict,
 )
 from ovid_grader.judge.findings import (
@@ -203,6 +204,8 @@ class ScriptTester(Tester):
     ) -> Attempt:
         settings = self.settings
         record = verdict.Record.read(finished.record)
+        if traces_to is not None:
+            traces.convert(traces_to)
         if stops := [event for event in record.events if event["event"] == STOPPED]:
             stopped = Attempt.stopped(
                 "\n".join(event["text"] for event in stops), traces_to, stops[0]["line"]

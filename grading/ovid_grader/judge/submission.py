@@ -309,7 +309,7 @@ class Submission:
         words += ["--server-folders", os.path.join(temporary, HOSTS_FOLDER)]
         words += ["--relay", relay] if relay else []
         words += ["--surroundings", order.surroundings] if relay and order.surroundings else []
-        return words + ["--trace", os.path.join(temporary, trace_files.FOLDER)] * is_traced
+        return words + ["--keep-capture", "--trace", os.path.join(temporary, trace_files.FOLDER)] * is_traced
 
     def run_program(self, limits: Limits, command: list[str], standard_input: str) -> Finished:
         """A program in place of the master, in a fresh copy of what was built."""

@@ -1,6 +1,7 @@
 """Pages of wrong tests: their traces, drawn by `ovid trace html`.
 
-The master writes the trace (its tracing.py). marks.py adds where the test failed, and the page opens there.
+The master's capture becomes the trace outside the sandbox. marks.py adds where the test failed, and the page opens
+there.
 """
 
 from __future__ import annotations
@@ -8,15 +9,13 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import subprocess
 import threading
 from dataclasses import dataclass, field
 
 from ovid_grader.judge.findings import TRACE, Finding, for_operator
-from ovid_master import CHECKOUT
-from ovid_master.system import own_program
+from ovid_master.system import own_program, trace_files
+from ovid_master.trace import capture
 
-DRAW_SECONDS = 120.0
 MASTER_TRACE = "run.jsonl"
 
 
@@ -58,32 +57,35 @@ class Traces:
         kept = page.removesuffix(".html")
         shutil.rmtree(kept, ignore_errors=True)
         shutil.copytree(traces, kept)
-        return f"trace: {problem}; to render it: ovid trace html {kept} -o {page}"
+        first = f"ovid trace convert {kept} && " if _has_capture(kept) else ""
+        return f"trace: {problem}; to render it: {first}ovid trace html {kept} -o {page}"
 
 
 def has_trace(traces: str) -> bool:
     """Whether the folder of an attempt has anything to draw."""
-    return any(name.endswith(".jsonl") for name in os.listdir(traces))
+    return _has_capture(traces) or any(name.endswith(".jsonl") for name in os.listdir(traces))
+
+
+def convert(traces: str) -> str | None:
+    """Turns the capture in the folder of an attempt into its trace and its log. Returns what went wrong.
+
+    No verdict depends on them. If this fails, the capture stays, and `draw` reports why.
+    """
+    problem = capture.convert(traces) if _has_capture(traces) else None
+    # The trace now has the events of the servers' own traces.
+    shutil.rmtree(os.path.join(traces, "servers"), ignore_errors=True)
+    return problem
 
 
 def draw(traces: str, page: str, title: str, replay: str = "") -> str | None:
     """Writes a page whose events offer the command `replay`. Returns what went wrong, if anything did."""
-    program = own_program.find(CHECKOUT)
-    if program is None:
+    if own_program.find_any() is None:
         return "the ovid program was not found (master/build builds it)"
-    command = [program, "trace", "html", traces, "-o", page, "--title", title]
-    command += [f"--replay-command={replay}"] * bool(replay)
-    try:
-        done = subprocess.run(
-            command,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=DRAW_SECONDS,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return f"rendering failed: {error}"
-    if done.returncode != 0:
-        said = done.stderr.decode("utf-8", "backslashreplace").strip().splitlines()
-        return f"rendering failed: {said[-1] if said else f'exit status {done.returncode}'}"
-    return None
+    arguments = ["trace", "html", traces, "-o", page, "--title", title]
+    arguments += [f"--replay-command={replay}"] if replay else []
+    problem = convert(traces) or own_program.run_tool(arguments)
+    return problem and f"rendering failed: {problem}"
+
+
+def _has_capture(traces: str) -> bool:
+    return os.path.exists(os.path.join(traces, trace_files.CAPTURE))

@@ -35,7 +35,7 @@ COLLECT_SECONDS = 5.0
 STOPALL_SECONDS = 5.0
 EXPLAIN_SECONDS = 15.0
 DISK_FULL_BYTES = 64 * 1024
-"""A disk with less room is called full: whoever ran into its end may have removed a small file since."""
+"""A disk with less free space counts as full, since the process that filled it may have removed a small file."""
 STORAGE_SECONDS = 0.5
 """How often folders are gone through."""
 
@@ -66,7 +66,7 @@ class Supervisor:
                 os.close(descriptor)
 
     def must_stop(self) -> bool:
-        """A limit is reached, or nobody wants the outcome any more; the outcome then says so."""
+        """Whether a limit has been reached or the grader has interrupted the run. The outcome records which."""
         if self.terminated:
             self.outcome.interrupted = True
         elif self.outcome.limit is None and not self.outcome.interrupted:
@@ -85,7 +85,9 @@ class Supervisor:
         try:
             folder = os.path.join(self.order.environment["TMPDIR"], trace_files.FOLDER)
             trace_files.collect(root + folder, self.order.traces)
-            trace_files.collect(root + folder, self.order.traces, (trace_files.LOG,))
+            # The master leaves its capture, and ovid the log that it has made of its own.
+            last = trace_files.LOG if self.order.command else trace_files.CAPTURE
+            trace_files.collect(root + folder, self.order.traces, (last,))
             words = [*self.order.arguments, *self.order.command]
             if "--syscall-log" in words:
                 trace_files.collect(root + folder, self.order.traces, (trace_files.CALL_LOG,))
@@ -137,7 +139,7 @@ class Supervisor:
         return self.storage_limit()
 
     def members(self) -> list[census.Process]:
-        """Who is in the sandbox."""
+        """The processes in the sandbox."""
         raise NotImplementedError
 
     def is_time_up(self) -> bool:
@@ -307,7 +309,7 @@ class WithProcesses(Supervisor):
 
     def run(self) -> None:
         if sys.platform == "linux":
-            # Whoever loses its parent becomes this process's child, and so cannot get away by forking twice.
+            # An orphan becomes this process's child, so a process cannot escape by forking twice.
             # gVisor refuses this, but a traced process dies with its tracer anyway.
             with contextlib.suppress(OSError):
                 linux.control(linux.PR_SET_CHILD_SUBREAPER, 1)
@@ -396,7 +398,7 @@ class WithProcesses(Supervisor):
             self._bury()
 
     def _end_all(self) -> bool:
-        """Kill until nobody is left: who forks while it is killed is met in the next round."""
+        """Kills until no process is left. A child that is forked meanwhile is found in the next round."""
         ends_at = time.monotonic() + COLLECT_SECONDS
         while True:
             if self.identity is not None:
@@ -505,12 +507,7 @@ def supervise(requests: int, record: int, report: int, *person: int) -> None:
 
 def preload_master() -> None:
     """Import what every run of the master needs, once for all sandboxes."""
-    for name in (
-        "master",
-        "ovid_master.trace.tracing",
-        "locale",
-        *(["ovid_master.relay.relay"] if sys.platform == "linux" else []),
-    ):
+    for name in ("master", "locale", *(["ovid_master.relay.relay"] if sys.platform == "linux" else [])):
         importlib.import_module(name)
 
 

@@ -26,7 +26,7 @@ from ovid_master.system import linux, trace_files
 STREAMS = ("stdout", "stderr", "record")
 # The record has each command and each answer twice, so it may exceed the limit on output.
 RECORD_FACTOR = 2
-FILE_ENDINGS = (*trace_files.TRACES, trace_files.LOG, *trace_files.OUTPUTS)
+FILE_ENDINGS = (*trace_files.TRACES, trace_files.CAPTURE, *trace_files.OUTPUTS)
 
 
 class Session:

@@ -100,6 +100,8 @@ def make_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--surroundings", type=Surroundings.from_text, help=argparse.SUPPRESS)
     parser.add_argument("--unattended", action="store_true", help=argparse.SUPPRESS)
+    # The grader converts the capture itself, since its sandbox may have no ovid.
+    parser.add_argument("--keep-capture", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--engine", type=Lent.from_text, help=argparse.SUPPRESS)
     servers.add_argument(
         "--server-folders",

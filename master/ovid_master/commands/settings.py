@@ -80,7 +80,7 @@ def open_console(options: argparse.Namespace, flags: DebugFlags) -> list[int]:
 def open_report(options: argparse.Namespace, traces: Path | None) -> Report:
     """The output of the run, with its record and its trace."""
     try:
-        return Report(options.record, traces, options.history)
+        return Report(options.record, traces, options.history, converts=not options.keep_capture)
     except OSError as error:
         what = "record" if error.filename == options.record else "trace"
         usage(f"cannot write the {what} {error.filename}: {error.strerror}")

@@ -1,11 +1,12 @@
-"""Where the program ovid is, whose servers are the submissions of this project."""
+"""Finds the program ovid, which has the engine, the trace converter and this project's own servers."""
 
 from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 
-from ovid_master import CHECKOUT
+from ovid_master import CHECKOUT, VERSION
 
 VARIABLE = "OVID_BIN"
 # The grader passes the program to the master as a descriptor, because its sandbox hides the file.
@@ -15,6 +16,9 @@ PROGRAM = "ovid"
 BUILT = [os.path.join("target", profile, PROGRAM) for profile in ("lab", "release")]
 NOT_FOUND = f"the program ovid was not found. Install it, or set its path in {VARIABLE}"
 TOO_OLD = "the program ovid is too old, or is another program"
+OTHER_VERSION = f"the program ovid is not the version that belongs to this master ({VERSION})"
+# For `run_tool`. An honest run needs a small part of each.
+TOOL_SECONDS, TOOL_KIB = 120.0, 2 << 20
 
 
 def find(checkout: str | None = None, builds: list[str] = BUILT) -> str | None:
@@ -42,6 +46,30 @@ def offer() -> None:
     program = find_full()
     if program is not None:
         os.environ[VARIABLE] = program
+
+
+def run_tool(arguments: list[str]) -> str | None:
+    """Runs ovid on files that servers may have written, so within limits. Returns what went wrong, if anything did."""
+    program = find_any()
+    if program is None:
+        return NOT_FOUND
+    # The grader has threads, so no Python code may run between fork and exec.
+    limited = ["/bin/sh", "-c", f'ulimit -d {TOOL_KIB} 2>/dev/null; exec "$0" "$@"', program, *arguments]
+    try:
+        done = subprocess.run(
+            limited, stdin=subprocess.DEVNULL, capture_output=True, timeout=TOOL_SECONDS, check=False
+        )
+    except subprocess.TimeoutExpired:
+        return f"ovid took more than {TOOL_SECONDS:.0f} s"
+    except OSError as error:
+        return f"ovid does not start: {error}"
+    if done.returncode == 0:
+        return None
+    said = done.stderr.decode("utf-8", "backslashreplace").strip().splitlines()
+    # Clap's status for an unknown command.
+    if done.returncode == 2 and said and "unrecognized subcommand" in said[0]:
+        return TOO_OLD
+    return said[-1] if said else f"ovid ended with status {done.returncode}"
 
 
 def _can_run(path: str) -> bool:

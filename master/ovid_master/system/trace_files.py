@@ -1,6 +1,6 @@
 """Traces out of a sandbox: where servers write them, and how they are copied from there.
 
-What lies there is the submission's own work: no link in it is followed, no pipe is opened, no more is copied than fits.
+The submission controls these files, so no link is followed, no pipe is opened, and the total size is limited.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ VARIABLE = "OVID_TRACE_DIR"
 FOLDER = "ovid-trace"  # in the temporary folder of a test
 BYTES_MAX = 64 << 20
 FILES_MAX = 1000
+CAPTURE = "run.capture"
 LOG = "log.txt"
 CALL_LOG = "syscalls.log"
 TRACES, OUTPUTS = (".jsonl",), (".out", ".err", ".log")

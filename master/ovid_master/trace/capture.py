@@ -1,4 +1,4 @@
-"""The raw events of a traced run. The master and its relay append to one file, which `tracing` converts."""
+"""The raw events of a traced run. The master and its relay append to one file, which ovid converts."""
 
 from __future__ import annotations
 
@@ -7,12 +7,17 @@ import json
 import os
 from pathlib import Path
 
-from ovid_master.system import clock
+from ovid_master.system import clock, own_program, trace_files
 
-FILE = "run.capture"
+FILE = trace_files.CAPTURE
 # Messages and the servers' output each get this much of the file. The master's own events have no limit.
 BYTES_MAX = 16 << 20
 TRAFFIC_LIMIT, OUTPUT_LIMIT = "truncated", "output_truncated"
+
+
+def convert(folder: str | Path) -> str | None:
+    """Replaces the capture in a folder by the trace and the log. Returns what went wrong, if anything did."""
+    return own_program.run_tool(["trace", "convert", os.path.abspath(folder)])
 
 
 class Capture:

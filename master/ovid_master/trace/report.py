@@ -7,13 +7,14 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import sys
 from pathlib import Path
 from typing import IO
 
 from ovid_master.system import clock
 from ovid_master.system.text import encode, printable
-from ovid_master.trace.capture import Capture
+from ovid_master.trace.capture import Capture, convert
 
 # Kinds of problems. All but the warnings make the exit status 1.
 NO_START, DIED, CLOSED, NO_ANSWER = "no_start", "died", "closed", "no_answer"
@@ -36,7 +37,7 @@ LAST_HOLD, DEADLOCK, UNPREEMPTED = "last_hold", "deadlock", "unpreempted"
 
 
 class OutputLost(Exception):
-    """Standard output takes nothing more. `reason` is empty when whoever read it has simply left."""
+    """Standard output cannot be written. `reason` is empty if its reader has closed the pipe."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -47,9 +48,13 @@ class Report:
     """Writes each thing at once, so that a run that is killed has lost nothing."""
 
     def __init__(
-        self, record_path: str | None, traces: Path | None = None, has_history: bool = False
+        self,
+        record_path: str | None,
+        traces: Path | None = None,
+        has_history: bool = False,
+        converts: bool = True,
     ) -> None:
-        self._has_history = has_history
+        self._has_history, self._converts = has_history, converts
         self.began_at = clock.now()
         self.capture = Capture(traces, self.began_at) if traces else None
         self.line = 0
@@ -105,7 +110,7 @@ class Report:
     def note(self, text: str, server: int | None = None) -> None:
         """An explanation; it changes nothing about the outcome.
 
-        Servers' words in it are shown, never obeyed: standard error may reach a terminal by way of a pipe or a file.
+        Control characters are escaped, because standard error may reach a terminal through a pipe or a file.
         """
         where = f"line {self.line}: " if self.line else ""
         who = "" if server is None else f"server {server}: "
@@ -113,7 +118,7 @@ class Report:
             sys.stderr.buffer.write(encode(printable(f"master: {where}{who}{text}\n", keep="\n\t")))
             sys.stderr.flush()
         except (OSError, ValueError):
-            pass  # Nobody listens any more; the outcome is still recorded.
+            pass  # Standard error is closed. The outcome is still recorded.
 
     def stopped(self, text: str, cores: list[str]) -> None:
         """The run was stopped for debugging. `cores` are the names of the core files."""
@@ -122,11 +127,11 @@ class Report:
 
     def write_trace(self) -> None:
         """Converts the capture of a traced run. Later events are not part of the trace."""
-        if self.capture:
-            from ovid_master.trace import tracing  # Only here: a plain run starts sooner without it.
-
-            capture, self.capture = self.capture, None
-            tracing.convert(capture.folder)
+        capture, self.capture = self.capture, None
+        if capture and self._converts and (problem := convert(capture.folder)):
+            self.line = 0
+            command = shlex.join(["ovid", "trace", "convert", str(capture.folder)])
+            self.note(f"cannot write the trace and log.txt: {problem}. To write them later: {command}")
 
     def end(self, status: int) -> None:
         self._event("end", status=status, seconds=round(clock.now() - self.began_at, 6))
@@ -153,5 +158,5 @@ class Report:
                 fields["at"] = round(clock.now() - self.began_at, 6)
             if fingerprint := clock.current.fingerprint():
                 fields["hash"] = fingerprint
-            # Bytes that are no UTF-8 stand as lone surrogates, which JSON can hold as escapes.
+            # Invalid bytes are lone surrogates here, which JSON can hold as escapes.
             self._record.write(json.dumps({"event": name, **fields}) + "\n")

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 
 from grading_support import SCRIPTS, InSandbox, grade, write_submission, write_tests
+from systems import OVID
 
 # A drawer that tells in its page what it was given, and fails where it is told to.
-OVID = """#!/bin/sh
+DRAWER = f"""#!/bin/sh
+[ "$1 $2" = "trace convert" ] && exec {OVID} "$@"
 [ "$1 $2" = "trace html" ] && [ "$4 $6" = "-o --title" ] || exit 9
 if grep -q spoiled "$3"/*.jsonl; then printf 'ovid: line 1: \\033[2Jspoiled\\n' >&2; exit 2; fi
-{ echo "page of $7"; cd "$3" && for file in *.jsonl; do
+{{ echo "page of $7"; cd "$3" && for file in *.jsonl; do
     if [ "$file" = run.jsonl ]; then cp "$file" "$0.trace"; else echo "$file: $(cat "$file")"; fi
-done; grep -l secret ./* || true; } >"$5"
+done; grep -l secret ./* || true; }} >"$5"
 """
 WRITE = 'mkdir -p "$OVID_TRACE_DIR"; echo "server $1" >"$OVID_TRACE_DIR/server-$1.jsonl"\n'
 SERVE = 'exec python3 "$(dirname "$0")/server.py" "$@"'
@@ -24,7 +27,7 @@ class Pages(InSandbox):
     def setUp(self) -> None:
         super().setUp()
         self.ovid = self.folder / "ovid"
-        self.ovid.write_text(OVID)
+        self.ovid.write_text(DRAWER)
         self.ovid.chmod(0o755)
         self.pages = self.folder / "pages"
         write_tests(self.tests, ["alive", "get"])
@@ -89,6 +92,15 @@ class Pages(InSandbox):
         (self.folder / "other.jsonl").write_text("secret")
         self.grade(link, "--one-pace")
         self.assertEqual((self.pages / "get.html").read_text(), "page of get\n")
+
+    def test_without_ovid_the_capture_is_kept_and_the_printed_command_draws_it(self) -> None:
+        self.ovid.unlink()
+        done = self.grade("", "--one-pace")
+        self.assertIn("1 of 2 correct", done.stdout)
+        (command,) = re.findall("the ovid program was not found .*; to render it: (.*)", done.stdout)
+        subprocess.run(["sh", "-c", f'ovid() {{ {OVID} "$@"; }}; {command}'], check=True)
+        self.assertIn("0 get", (self.pages / "get.html").read_text())
+        self.assertIn("0 get", (self.pages / "get" / "log.txt").read_text())
 
     def test_what_cannot_be_drawn_is_kept(self) -> None:
         done = self.grade(WRITE.replace("server $1", "spoiled"), "--one-pace")

@@ -1,163 +1,26 @@
-"""Captures become traces: framing, kinds, and the events around the messages."""
+"""ovid turns the master's captures into traces. crates/base/trace tests how it finds and names messages."""
 
 from __future__ import annotations
 
 import base64
-import itertools
 import json
-import pickle
-import random
+import os
+import shutil
+import subprocess
+import sys
 import tempfile
 import unittest
 from collections import Counter
 from pathlib import Path
-
-ROOT = Path(__file__).resolve().parents[3]
+from unittest import mock
 
 import packages  # noqa: F401
+from systems import CHECKOUT, OVID
 
+from ovid_grader.judge import traces
 from ovid_grader.judge.marks import mark_failure
-from ovid_master.trace import framing, line_protocols, protocols, trace_traffic, tracing
-from ovid_master.trace.message_text import describe
-
-TEXTS = [b"P1a 1 0", "msg 2 grüße".encode(), b"two\nlines", b"Decision " + b"x" * 300, b"ack"]
-
-
-def varint(number: int) -> bytes:
-    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
-
-
-def stream(writes: list[bytes]) -> framing.Stream:
-    return framing.Stream(b"".join(writes), list(itertools.accumulate(map(len, writes))))
-
-
-def payloads(*connections: list[bytes]) -> list[bytes]:
-    streams = [stream(writes) for writes in connections]
-    cuts = framing.cut(streams, [list(protocols.decode_without_ovid(one, 100)) for one in streams])
-    return [one.data[start:end] for one, frames in zip(streams, cuts) for start, end in frames]
-
-
-PREFIXES = {
-    **{
-        f"{size} {order}": lambda length, size=size, order=order: length.to_bytes(size, order)
-        for size in (2, 4, 8)
-        for order in ("big", "little")
-    },
-    "including itself": lambda length: (length + 4).to_bytes(4, "big"),
-    "varint": varint,
-    "decimal": lambda length: b"%d-" % length,
-    "decimal line": lambda length: b"%d\n" % length,
-    "space padded": lambda length: b"%-10d" % length,
-    "zero padded": lambda length: b"%08d" % length,
-    "box": lambda length: b"frame a b 1 %d\n" % length,
-}
-
-
-class Framing(unittest.TestCase):
-    def test_length_prefixes_are_found_however_the_bytes_are_written(self) -> None:
-        for name, prefix in PREFIXES.items():
-            frames = [prefix(len(text)) + text for text in TEXTS]
-            ways = {
-                "a write each": [frames],
-                "one write": [[b"".join(frames)]],
-                "prefix apart": [[part for text in TEXTS for part in (prefix(len(text)), text)]],
-                "a connection each": [[frame] for frame in frames],
-            }
-            for way, connections in ways.items():
-                with self.subTest(name=name, way=way):
-                    self.assertEqual(payloads(*connections), TEXTS)
-
-    def test_an_http_message_is_one_message_and_a_streamed_chunk_another(self) -> None:
-        post = b"POST /put?a=1 HTTP/1.1\r\nHost: x\r\ncontent-length: 4\r\n\r\na\nb\0"
-        get, chunked = b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
-        self.assertEqual(payloads([post[:20], post[20:] + get, post[:-2]]), [post, get, post[:-2]])
-        writes = [chunked + b"1\r\na\r\n0\r\n\r\n", chunked + b"1\r\na\r\n", b"2\r\nbc\r\n"]
-        self.assertEqual(payloads(writes), writes)
-        self.assertEqual(
-            line_protocols.describe(post),
-            ("POST /put", "POST /put?a=1 HTTP/1.1\nHost: x\ncontent-length: 4\n\na\nb\\x00"),
-        )
-        self.assertEqual(line_protocols.describe(chunked)[0], "HTTP 200")
-
-    def test_a_redis_command_is_one_message_even_around_a_snapshot(self) -> None:
-        command = b"*3\r\n$3\r\nset\r\n$1\r\nk\r\n$4\r\na\r\nb\r\n"
-        values = [command, b"$-1\r\n", b"-ERR no\r\n", b"*1\r\n*1\r\n:5\r\n"]
-        self.assertEqual(
-            payloads([b"".join(values), b"REDIS\xff", command]), [*values, b"REDIS\xff", command]
-        )
-        shown = [("SET", 'set k "a\\r\\nb"'), ("reply", "(nil)"), ("error", "ERR no"), ("reply", "5")]
-        self.assertEqual([line_protocols.describe(value) for value in values], shown)
-
-    def test_an_incomplete_last_frame_is_kept(self) -> None:
-        self.assertEqual(payloads([b"\0\3one", b"\0\3two\0\5th"]), [b"one", b"two", b"\0\5th"])
-
-    def test_a_printable_varint_is_a_prefix_if_all_streams_agree(self) -> None:
-        texts = [b"vote " + b"y" * size for size in (40, 50, 60)]
-        self.assertEqual(payloads(*([varint(len(text)) + text] for text in texts)), texts)
-        accident = b"P1a".ljust(ord("P") + 1, b"x")
-        self.assertEqual(payloads([accident], [b"P1b 1"]), [accident, b"P1b 1"])
-
-    def test_binary_payloads_are_cut_at_their_prefixes(self) -> None:
-        objects = [pickle.dumps(("vote", number)) for number in range(3)]
-        self.assertEqual(payloads([b"".join(len(one).to_bytes(4, "big") + one for one in objects)]), objects)
-
-    def test_lines(self) -> None:
-        self.assertEqual(payloads([b"one\ntw", b"o\n\nthree\n", b"fo"]), [b"one", b"two", b"three", b"fo"])
-        self.assertEqual(payloads([b"one\ntwo\nthr"]), [b"one", b"two", b"thr"])
-        self.assertEqual(payloads([b"one\0two\0"]), [b"one", b"two"])
-        self.assertEqual(payloads([b"5 ping\n"] * 4), [b"5 ping"] * 4)
-        self.assertEqual(payloads([b"2\n"] * 4), [b"2"] * 4)
-        self.assertEqual(payloads([b"[1] one\n[2] two\n"]), [b"[1] one", b"[2] two"])
-        self.assertEqual(payloads([b"{'a': 1}\n{'a': 2}\n"]), [b"{'a': 1}", b"{'a': 2}"])
-
-    def test_json_with_and_without_newlines(self) -> None:
-        values = ['{"a": "}{ ü"}'.encode(), b'["x",\n 1]', b"{}"]
-        for separator in (b"", b"\n"):
-            data = b"".join(value + separator for value in values)
-            self.assertEqual(payloads([data[:5], data[5:]]), values)
-        self.assertEqual(payloads([b'{"a":1}{"b"']), [b'{"a":1}', b'{"b"'])
-
-    def test_anything_else_is_cut_at_its_writes(self) -> None:
-        rng = random.Random(1)
-        for writes in (
-            [b"hello 1", b"hello 2"],
-            [b"1", b"1"],
-            [bytes(64)],
-            [rng.randbytes(50) for _ in range(9)],
-        ):
-            self.assertEqual(payloads(writes), writes)
-
-    def test_frames_are_ordered_and_within_any_stream(self) -> None:
-        rng = random.Random(2)
-        for _ in range(3000):
-            writes = [bytes(rng.choices(b'\0\0\1\2\n {}[]"12-a\xff', k=rng.randint(1, 6))) for _ in range(3)]
-            offsets = [offset for frame in framing.cut([stream(writes)])[0] for offset in frame]
-            self.assertEqual(offsets, sorted(offsets), writes)
-            self.assertLessEqual(max(offsets, default=0), len(b"".join(writes)), writes)
-
-
-class Kinds(unittest.TestCase):
-    def test_kinds(self) -> None:
-        for text, kind in {
-            "P1a 3 4": "P1a",
-            "2|vote-request|song": "vote-request",
-            "from=1 type=ack": "ack",
-            "17": "number",
-            '{"from": 1, "Msg_Type": "PREPARE"}': "PREPARE",
-            '{"t": 1.5, "op": "add"}': "add",
-            '{"type": 3}': "type 3",
-            '{"from": 0, "body": {"P2b": {"slot": 1}}}': "P2b",
-            '[1, "commit", 2]': "commit",
-            '{"a": 1, "b": 2}': "json",
-            "{'sender': 1, 'type': 'ping'}": "ping",
-            "[" * 5000: "text",
-        }.items():
-            self.assertEqual(describe(text.encode())[0], kind, text[:50])
-
-    def test_java_strings_are_text_and_other_bytes_are_hex(self) -> None:
-        self.assertEqual(describe(b"say \xed\xa0\xbd\xed\xb8\x80"), ("say", "say 😀"))
-        self.assertEqual(describe(b"\x80\x04a"), ("binary", "80 04 61"))
-        self.assertTrue(describe(bytes(1000))[1].endswith("00 … (1000 bytes)"))
+from ovid_master.system import own_program
+from ovid_master.trace import capture
 
 
 class Conversion(unittest.TestCase):
@@ -165,6 +28,9 @@ class Conversion(unittest.TestCase):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         self.folder = Path(folder.name)
+        program = mock.patch.dict(os.environ, OVID_BIN=OVID)
+        program.start()
+        self.addCleanup(program.stop)
         self.capture = [{"event": "origin", "at": 0, "unix_ns": 10**9}]
         for server in (0, 1):
             self.add(0, "start", server=server, text="start")
@@ -181,7 +47,7 @@ class Conversion(unittest.TestCase):
     def convert(self) -> None:
         text = "".join(json.dumps(record) + "\n" for record in self.capture)
         (self.folder / "run.capture").write_text(text + '{"event": "wri')
-        tracing.convert(self.folder)
+        self.assertIsNone(capture.convert(self.folder))
 
     def events(self, names: str, *fields: str) -> list[tuple]:
         events = map(json.loads, (self.folder / "run.jsonl").read_text(encoding="utf-8").splitlines())
@@ -272,13 +138,14 @@ class Conversion(unittest.TestCase):
         )
 
     def test_standard_error_is_joined_into_lines_and_truncation_is_reported(self) -> None:
-        for at, text in [(1, "Traceback\n"), (1.001, "  line"), (2, " 3\nlater \udcff\n")]:
+        for at, text in [(1, "Traceback\n"), (1.001, "  line"), (2, " 3\nlater \udcff 🐀\n")]:
             self.add(at, "stderr", server=0, text=text)
         self.add(3, "truncated")
         self.convert()
         *notes, (_, row, _, remark), _ = self.events("note", "text")
         self.assertEqual(
-            notes, [(1, "0", "note", "stderr: Traceback\n  line 3"), (2, "0", "note", "stderr: later ?")]
+            notes,
+            [(1, "0", "note", "stderr: Traceback\n  line 3"), (2, "0", "note", "stderr: later \\xff 🐀")],
         )
         self.assertEqual(row, "master")
         self.assertIn("omitted: The recording reached its size limit", remark)
@@ -338,9 +205,71 @@ class Conversion(unittest.TestCase):
             self.write(link, b"ping\n" * 6 + (b"vote\n" if link % 1000 == 999 else b""), link, delivered=link)
         self.convert()
         kinds = Counter(kind for *_, kind in self.events("send", "kind"))
-        self.assertEqual(kinds, {"vote": 5, "ping": trace_traffic.MESSAGES_MAX - 5})
-        self.assertEqual(len(self.events("up")), 2 * trace_traffic.LINKS_MAX)
+        self.assertEqual(kinds, {"vote": 5, "ping": 20_000 - 5})
+        self.assertEqual(len(self.events("up")), 2 * 500)
         self.assertIn("of 30000 messages of kind ping", str(self.events("note", "text")))
+
+    def test_the_log_has_the_script_its_output_and_its_problems(self) -> None:
+        self.add(1, "command", line=3, text="1 get")
+        self.add(2, "message", line=3, text="Timeout!")
+        self.add(3, "problem", line=3, server=None, kind="limit", text="too long")
+        self.add(4, "problem", line=3, server=1, kind="died", text="gone\n    | why")
+        self.convert()
+        self.assertEqual(
+            [row[24:] for row in (self.folder / "log.txt").read_text().splitlines()[2:]],
+            [
+                "line 3: 1 get",
+                "prints: Timeout!",
+                "problem: too long",
+                "problem: server 1: gone",
+                "    | why",
+            ],
+        )
+
+    def test_links_and_pipes_of_a_server_are_neither_followed_nor_opened(self) -> None:
+        outside = self.folder / "outside"
+        outside.mkdir()
+        note = json.dumps({"at_ns": 0, "server": "0", "event": "note", "text": "secret"}) + "\n"
+        (outside / "secret").write_text(note)
+        (self.folder / "link.jsonl").symlink_to(outside / "secret")
+        (self.folder / "servers").symlink_to(outside)
+        os.mkfifo(self.folder / "pipe.jsonl")
+        (self.folder / "own.jsonl").write_text(note.replace("secret", "own"))
+        self.convert()
+        self.assertEqual([text for *_, text in self.events("note", "text")], ["own", "end of the run"])
+        self.assertEqual(os.listdir(outside), ["secret"])
+        os.mkfifo(self.folder / "run.capture")
+        self.assertIn("run.capture is not a file", capture.convert(self.folder))
+
+    def test_a_forged_capture_cannot_take_the_graders_memory(self) -> None:
+        # Each of these events repeats the server's name.
+        self.add(0, "names", names={"0": "x" * (1 << 20)})
+        self.capture += [{"event": "sent", "server": 0}] * 1000
+        (self.folder / "run.capture").write_text("\n".join(map(json.dumps, self.capture)))
+        with mock.patch.object(own_program, "TOOL_KIB", 100 << 10):
+            self.assertRegex(
+                traces.draw(str(self.folder), str(self.folder / "page.html"), ""), "rendering failed"
+            )
+        self.assertLess(sum(path.stat().st_size for path in self.folder.iterdir()), 20 << 20)
+
+    def test_a_converter_that_fails_leaves_its_cause_and_the_capture(self) -> None:
+        program = self.folder / "ovid"
+        program.write_text(f"#!{shutil.which('sh')}\necho the cause >&2; exit 101")
+        program.chmod(0o755)
+        (self.folder / "run.capture").touch()
+        with mock.patch.dict(os.environ, OVID_BIN=str(program)):
+            self.assertEqual(traces.draw(str(self.folder), "page.html", ""), "rendering failed: the cause")
+        self.assertTrue(traces.has_trace(str(self.folder)))
+
+    def test_a_master_without_ovid_says_what_it_cannot_write(self) -> None:
+        words = [sys.executable, CHECKOUT / "master/master.py", "--isolate=none", "--trace", self.folder]
+        variables = {**os.environ, "OVID_BIN": "/missing"}
+        done = subprocess.run(words, input="", capture_output=True, text=True, env=variables, check=True)
+        self.assertRegex(
+            done.stderr, "cannot write the trace and log.txt: .* not found.* ovid trace convert /"
+        )
+        self.assertIsNone(capture.convert(self.folder))
+        self.assertIn("the run ended", (self.folder / "log.txt").read_text())
 
     def test_the_failure_is_marked_at_the_outcome_of_its_line(self) -> None:
         self.add(1, "command", line=3, text="1 get")

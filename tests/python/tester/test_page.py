@@ -3,16 +3,12 @@
 import json
 import os
 import re
-import subprocess
 from pathlib import Path
-from unittest import mock
 
 import packages  # noqa: F401
 from grading_support import DEFAULT_CLOCK
 from scripts.test_virtual_time import InVirtualTime
 from systems import CHECKOUT, ECHO, LISTEN, InFolder
-
-from ovid_master.trace import framing, protocols
 
 CI_PYTHON = CHECKOUT / "target/ci-python/bin/python"
 
@@ -196,17 +192,6 @@ class Labs(InVirtualTime):
         self.assertIn(
             "Vote | /Raft/Vote on stream 1", Page(self.folder / "runs/latest/test/page.html").messages()
         )
-
-    def test_a_decoder_that_fails_leaves_its_cause_unless_the_build_has_none(self):
-        request = b"GET /a HTTP/1.1\r\n\r\n"
-        for status, count in ((101, 1), (2, 0)):
-            remarks, error = [], subprocess.CalledProcessError(status, "ovid", stderr=b"the cause")
-            with mock.patch.object(protocols, "_run_decoder", side_effect=error):
-                (labels,) = protocols.decode(
-                    self.folder, [framing.Stream(request, [len(request)])], [(1, "0")], remarks.append
-                )
-            self.assertEqual([kind for kind, _ in labels.values()], ["GET /a"])
-            self.assertEqual("".join(remarks).count("the cause"), count)
 
 
 class FirstEvidence(WithPage):

@@ -1,25 +1,20 @@
-//! Converts the capture of a run of `ovid test` into a trace and a plain-text log (docs/build/traces.md).
+//! Converts the capture of a run into a trace and a plain-text log (docs/build/traces.md).
 //!
 //! A capture is a file of JSON lines with the raw observations of a run: starts and faults, the bytes on each
 //! connection, and the servers' output. Servers control most of these bytes, so every step takes time in
 //! proportion to its input, apart from sorting, and accepts any input.
-//!
-//! The labs' master must work without this program, so it has the same converter in Python
-//! (`master/ovid_master/trace/tracing.py`). Change both together; a test compares their results. Only the
-//! decoders of well-known protocols exist once: the master gets their results through [`decode`].
-//! [`convert_application`] adds steps that labs do not have, so the master has no copy of them.
 
 mod credentials;
 mod framing;
 mod json;
 mod merged_log;
 mod message_text;
-mod ordered_map;
 mod printed;
 mod protocols;
 mod records;
 mod routes;
 mod scanner;
+mod server_traces;
 mod story;
 #[cfg(test)]
 mod tests;
@@ -30,22 +25,35 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use serde::Serialize;
 
 use self::credentials::Source;
 use self::records::{Capture, Kind};
+use self::server_traces::ServerTraces;
 pub use self::story::Story;
+use crate::names::natural_order;
 use crate::{Event, What};
 
-/// Replaces `run.capture` in `folder` by the trace `run.jsonl` and the log `log.txt`, and returns the events
-/// of the trace. A missing capture counts as empty, and lines that cannot be parsed are skipped.
-pub fn convert(folder: &Path) -> io::Result<Vec<Event>> {
-    Ok(convert_for(Subject::Lab, folder)?.0)
+/// The name of the capture in a run's folder.
+pub const FILE: &str = "run.capture";
+
+/// Replaces the capture in `folder` by the trace `run.jsonl` and the log `log.txt`. A missing capture counts as
+/// empty, and lines that cannot be parsed are skipped.
+pub fn convert(folder: &Path) -> io::Result<()> {
+    convert_for(Subject::Lab, folder, &read(folder)?, ServerTraces::default()).map(drop)
+}
+
+/// Like [`convert`], but the trace includes the servers' own traces in the folder, which move to `servers/`.
+pub fn convert_with_server_traces(folder: &Path) -> io::Result<()> {
+    let capture = read(folder)?;
+    let own = server_traces::take(folder, capture.origin_ns())?;
+    convert_for(Subject::Lab, folder, &capture, own).map(drop)
 }
 
 /// Like [`convert`], but the trace hides credentials everywhere and groups routes. The log is the same.
 /// Returns the story of the run if it has requests of a decoded protocol.
 pub fn convert_application(folder: &Path) -> io::Result<Option<Story>> {
-    Ok(convert_for(Subject::Application, folder)?.1)
+    convert_for(Subject::Application, folder, &read(folder)?, ServerTraces::default())
 }
 
 /// Replaces the credentials in a report or in a program's output by `(hidden)`.
@@ -59,33 +67,53 @@ enum Subject {
     Application,
 }
 
-fn convert_for(subject: Subject, folder: &Path) -> io::Result<(Vec<Event>, Option<Story>)> {
-    let path = folder.join("run.capture");
-    let capture = Capture::parse(&default_if_missing(fs::read(&path))?);
-    let output = printed::chunks(&capture);
+/// A line of the trace. The grader finds the place where a test has failed by the additional fields.
+#[derive(Serialize)]
+struct Entry {
+    #[serde(flatten)]
+    event: Event,
+    /// The line of the master's script.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    line: Option<u64>,
+    /// The server whose answer the master has printed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<String>,
+}
+
+impl From<Event> for Entry {
+    fn from(event: Event) -> Self {
+        Self { event, line: None, source: None }
+    }
+}
+
+fn read(folder: &Path) -> io::Result<Capture> {
+    Ok(Capture::parse(&default_if_missing(fs::read(folder.join(FILE)))?))
+}
+
+fn convert_for(
+    subject: Subject,
+    folder: &Path,
+    capture: &Capture,
+    own: ServerTraces,
+) -> io::Result<Option<Story>> {
+    let output = printed::chunks(capture);
     // Servers can write into the folder. If one has taken the log's name, the trace is still written.
     if let Ok(mut log) = recreate(&folder.join("log.txt")) {
-        log.write_all(merged_log::text(&capture, &output).as_bytes())?;
+        log.write_all(merged_log::text(capture, &output).as_bytes())?;
     }
-    let mut traffic = traffic::observe(&capture, subject);
-    let story = Story::of(&capture, &traffic.exchanges, std::mem::take(&mut traffic.kinds));
-    let mut events = events(&capture, traffic, &output);
-    if subject == Subject::Application {
-        events.iter_mut().for_each(hide_in_event);
-    }
+    let mut traffic = traffic::observe(capture, subject, &own.pairs);
+    let story = Story::of(capture, &traffic.exchanges, std::mem::take(&mut traffic.kinds));
     let mut trace = BufWriter::new(recreate(&folder.join("run.jsonl"))?);
-    for event in &events {
-        serde_json::to_writer(&mut trace, event)?;
+    for mut entry in entries(capture, traffic, &output, own) {
+        if subject == Subject::Application {
+            hide_in_event(&mut entry.event);
+        }
+        serde_json::to_writer(&mut trace, &entry)?;
         trace.write_all(b"\n")?;
     }
     trace.flush()?;
-    default_if_missing(fs::remove_file(path))?;
-    Ok((events, story))
-}
-
-/// The messages of well-known protocols in a capture, as the JSON that the master's `protocols.py` reads.
-pub fn decode(capture: &[u8]) -> String {
-    traffic::decoded(&Capture::parse(capture)).to_string()
+    default_if_missing(fs::remove_file(folder.join(FILE)))?;
+    Ok(story)
 }
 
 /// Creates a new file without following a link or opening a pipe that has its name.
@@ -113,40 +141,49 @@ fn hide_in_event(event: &mut Event) {
     }
 }
 
-fn events(capture: &Capture, traffic: traffic::Observed, output: &[printed::Chunk]) -> Vec<Event> {
-    let mut events = lives(capture);
+fn entries(
+    capture: &Capture,
+    traffic: traffic::Observed,
+    output: &[printed::Chunk],
+    mut own: ServerTraces,
+) -> Vec<Entry> {
+    let lives = lives(capture, own.exits);
     let traffic::Observed { events: mut observed, remarks, exchanges, .. } = traffic;
     observed.extend(printed::notes_including(
         capture,
         output,
         &story::output_of_failures(&exchanges, output),
     ));
-    keep_within_lives(&mut observed, &events);
-    events.extend(master_events(capture));
-    events.extend(partitions(capture));
-    events.extend(observed);
-    events.extend(remarks.iter().map(|text| omission(0, text)));
+    keep_within_lives(&mut observed, &lives);
+    // Stopping the servers breaks their connections, which is not part of the test.
+    own.events.retain(|event| !matches!(event.what, What::Down { .. }) || event.at_ns <= capture.finish_ns);
+    let remarks = own.remark.iter().chain(&remarks).map(|text| omission(0, text));
+    let others = partitions(capture).into_iter().chain(observed).chain(own.events).chain(remarks);
+    let mut entries: Vec<Entry> = lives
+        .into_iter()
+        .map(Entry::from)
+        .chain(master_entries(capture))
+        .chain(others.map(Entry::from))
+        .collect();
     // The sort is stable. At equal times a send precedes its receive, and a crash follows the last actions.
-    events.sort_by_key(|event| (event.at_ns, event.what == What::Crash));
-    let end_ns = events.last().map_or(0, |event| event.at_ns).max(capture.finish_ns);
-    let origin = capture.records.iter().find(|record| record.event == Kind::Origin);
-    events.insert(0, event(0, MASTER, What::Origin { unix_ns: origin.map_or(0, |record| record.unix_ns) }));
+    entries.sort_by_key(|entry| (entry.event.at_ns, entry.event.what == What::Crash));
+    let end_ns = entries.last().map_or(0, |entry| entry.event.at_ns).max(capture.finish_ns);
+    entries.insert(0, event(0, MASTER, What::Origin { unix_ns: capture.origin_ns() }).into());
     // If a server had the last event, `ovid trace` could take the end of the file for its crash.
-    events.push(note(end_ns, MASTER, "end of the run".to_owned()));
-    for event in &mut events {
+    entries.push(note(end_ns, MASTER, "end of the run".to_owned()).into());
+    for Entry { event, .. } in &mut entries {
         event.at_ns -= event.at_ns % 1000;
     }
-    events
+    entries
 }
 
-/// Starts, crashes and pauses.
-fn lives(capture: &Capture) -> Vec<Event> {
-    let mut running = SortedSet::new();
-    let mut changes = Vec::new();
-    for record in capture.records.iter().filter(|record| record.at_ns <= capture.finish_ns) {
+/// Starts, crashes and pauses. A server's own record of its exit is earlier than the master's, and wins.
+fn lives(capture: &Capture, exits: Vec<Event>) -> Vec<Event> {
+    let mut changes = exits;
+    for record in &capture.records {
         let (server, what) = match record.event {
-            Kind::Start => (capture.name(record.server), What::Start),
-            Kind::Died => (capture.name(record.server), What::Crash),
+            Kind::Start => (capture.server(record), What::Start),
+            Kind::Died => (capture.server(record), What::Crash),
             Kind::Fault => match record.text.split_whitespace().collect::<Vec<_>>()[..] {
                 ["pause", server] => (server.to_owned(), What::Pause),
                 ["resume", server] => (server.to_owned(), What::Resume),
@@ -154,15 +191,18 @@ fn lives(capture: &Capture) -> Vec<Event> {
             },
             _ => continue,
         };
-        if what == What::Start {
+        changes.push(event(record.at_ns, server, what));
+    }
+    changes.sort_by_key(|change| change.at_ns);
+    let mut running = SortedSet::new();
+    changes.retain(|Event { at_ns, server, what }| {
+        if *what == What::Start {
             running.insert(server.clone());
         }
         let was_running =
-            if what == What::Crash { running.remove(&server) } else { running.contains(&server) };
-        if was_running {
-            changes.push(event(record.at_ns, server, what));
-        }
-    }
+            if *what == What::Crash { running.remove(server) } else { running.contains(server) };
+        was_running && *at_ns <= capture.finish_ns
+    });
     changes
 }
 
@@ -187,17 +227,29 @@ fn keep_within_lives(events: &mut Vec<Event>, lives: &[Event]) {
     });
 }
 
-/// Faults and size limits in the master's row, and the lines to and from each client in the client's row.
-fn master_events(capture: &Capture) -> impl Iterator<Item = Event> {
+/// The script, its output, faults and size limits in the master's row, and the lines to and from each server
+/// or client in that one's row.
+fn master_entries(capture: &Capture) -> impl Iterator<Item = Entry> {
     capture.records.iter().filter_map(|record| {
-        let own = |what| event(record.at_ns, capture.name(record.server), what);
+        let (text, line) = (|| record.text.clone(), record.line);
+        let own = |what| Entry::from(event(record.at_ns, capture.server(record), what));
+        let scripted = |what| Entry { event: event(record.at_ns, MASTER, what), line, source: None };
         let limit = |missing| {
-            omission(record.at_ns, &format!("The recording reached its size limit. Later {missing} missing."))
+            let text = format!("The recording reached its size limit. Later {missing} missing.");
+            Entry::from(omission(record.at_ns, &text))
         };
         Some(match record.event {
-            Kind::Sent => own(What::Command { text: record.text.clone() }),
-            Kind::Heard => own(What::Answer { text: record.text.clone() }),
-            Kind::Fault => note(record.at_ns, MASTER, format!("fault: {}", record.text)),
+            Kind::Sent => own(What::Command { text: text() }),
+            Kind::Heard => own(What::Answer { text: text() }),
+            Kind::Command => {
+                scripted(What::Command { text: format!("{}: {}", line.unwrap_or(0), record.text) })
+            }
+            Kind::Answer | Kind::Message => {
+                let source = record.server.map(|server| capture.name(server));
+                Entry { source, ..scripted(What::Answer { text: text() }) }
+            }
+            Kind::Fault => scripted(What::Note { text: format!("fault: {}", record.text) }),
+            Kind::Problem => scripted(What::Note { text: capture.problem(record) }),
             Kind::Truncated => limit("messages are"),
             Kind::OutputTruncated => limit("output is"),
             _ => return None,
@@ -248,14 +300,16 @@ fn cuts(mut blocked: SortedSet<(String, String)>) -> Vec<Cut> {
         for (sender, receiver) in blocked.iter().cloned() {
             unreachable.entry(sender).or_default().push(receiver);
         }
-        let Some(receivers) = unreachable.values().next().cloned() else { return cuts };
+        let Some(mut receivers) = unreachable.values().next().cloned() else { return cuts };
         unreachable.retain(|_, others| *others == receivers);
-        let senders: Vec<String> = unreachable.into_keys().collect();
+        let mut senders: Vec<String> = unreachable.into_keys().collect();
         let is_mutual = receivers
             .iter()
             .all(|from| senders.iter().all(|to| blocked.contains(&(from.clone(), to.clone()))));
         let covers = |from: &String, to: &String| senders.contains(from) && receivers.contains(to);
         blocked.retain(|(from, to)| !(covers(from, to) || is_mutual && covers(to, from)));
+        senders.sort_by(|one, other| natural_order(one, other));
+        receivers.sort_by(|one, other| natural_order(one, other));
         cuts.push(Cut { senders, receivers, is_mutual });
     }
 }

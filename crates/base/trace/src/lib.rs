@@ -5,7 +5,7 @@
 //! field for them.
 
 #![warn(missing_docs)]
-#[cfg(feature = "tester")]
+#[cfg_attr(not(feature = "tester"), allow(dead_code, reason = "some decoders are left out"))]
 pub mod capture;
 mod clocks;
 mod event;

@@ -130,10 +130,10 @@ impl Latest {
 }
 
 /// The events that one process wrote, which share one clock origin.
-struct Section {
+pub(crate) struct Section {
     path: PathBuf,
-    unix_ns: Option<u64>,
-    events: Vec<Event>,
+    pub(crate) unix_ns: Option<u64>,
+    pub(crate) events: Vec<Event>,
 }
 
 /// Expands folders into the trace files that they contain.
@@ -166,7 +166,7 @@ fn file_error(path: &Path, error: io::Error) -> ReadError {
 }
 
 /// Reads one file into `sections`. Returns remarks about problems.
-fn read_sections(
+pub(crate) fn read_sections(
     path: &Path,
     mut lines: impl BufRead,
     sections: &mut Vec<Section>,

@@ -128,7 +128,7 @@ pub(crate) fn write(
 /// The page of a lab has no story, and its trace follows the rules of the master.
 fn convert(args: &SystemArgs, folder: &Path) -> std::io::Result<Option<Story>> {
     if args.for_grader {
-        capture::convert(folder).map(|_| None)
+        capture::convert(folder).map(|()| None)
     } else {
         capture::convert_application(folder)
     }

@@ -2,6 +2,9 @@
 //!
 //! Length prefixes are tried first, then JSON values, then lines. If nothing fits, each write is a message.
 
+#[cfg(test)]
+mod tests;
+
 use std::ops::Range;
 
 use ovid_agent::sorted::SortedSet;

@@ -1,5 +1,6 @@
-//! JSON in the dialect of Python's `json` module, which many servers use too. Unlike `serde_json`, it accepts
-//! `NaN`, integers of any size and lone surrogates, and keeps the order of fields. Values remain text.
+//! JSON as servers write it. Python's `json` module writes `NaN` and `Infinity`, and hand-written encoders
+//! leave control characters in strings, all of which `serde_json` rejects. Values remain text, so fields keep
+//! their order and numbers their digits.
 
 use super::scanner::Scanner;
 
@@ -48,7 +49,7 @@ pub(super) fn quote(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// Formats a valid value as `json.dumps` does.
+/// A valid value with uniform spaces and escapes, so that equal values have equal texts.
 pub(super) fn normalize(value: &str) -> String {
     let mut scanner = Scanner::new(value.as_bytes(), 0);
     let mut text = String::new();
@@ -58,22 +59,11 @@ pub(super) fn normalize(value: &str) -> String {
             text.push(sign.into());
             text.extend(b",:".contains(&sign).then_some(' '));
         } else if scalar(&mut scanner, Controls::Allowed).is_some() {
-            text += &normalize_scalar(&value[start..scanner.at]);
+            let scalar = &value[start..scanner.at];
+            text += &string(scalar).map_or_else(|| scalar.to_owned(), |decoded| quote(&decoded));
         } else {
             return text;
         }
-    }
-}
-
-fn normalize_scalar(value: &str) -> String {
-    match value.parse::<f64>() {
-        Ok(number) if value.contains(['.', 'e', 'E']) => {
-            let text = format!("{number:?}").replace("inf", "Infinity");
-            let Some((digits, exponent)) = text.split_once('e') else { return text };
-            format!("{digits}e{:+03}", exponent.parse().unwrap_or(0))
-        }
-        _ if value == "-0" => "0".to_owned(),
-        _ => string(value).map_or_else(|| value.to_owned(), |text| quote(&text)),
     }
 }
 

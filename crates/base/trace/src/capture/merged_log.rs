@@ -33,13 +33,17 @@ pub(super) fn text(capture: &Capture, output: &[Chunk]) -> String {
     format!("{}[{} lines are omitted]\n{}", head.concat(), count - head.len() - tail.len(), tail.concat())
 }
 
-fn phrase(capture: &Capture, Record { event, server, text, .. }: &Record) -> Option<String> {
+fn phrase(capture: &Capture, record: &Record) -> Option<String> {
+    let Record { event, line, text, .. } = record;
     Some(match event {
-        Kind::Sent => format!("to server {}: {text}", capture.name(*server)),
-        Kind::Heard => format!("from server {}: {text}", capture.name(*server)),
+        Kind::Sent => format!("to server {}: {text}", capture.server(record)),
+        Kind::Heard => format!("from server {}: {text}", capture.server(record)),
+        Kind::Command => format!("line {}: {text}", line.unwrap_or_default()),
+        Kind::Message => format!("prints: {text}"),
+        Kind::Problem => capture.problem(record),
         Kind::Fault => format!("fault: {text}"),
-        Kind::Start => format!("server {} was started", capture.name(*server)),
-        Kind::Died => format!("server {} died", capture.name(*server)),
+        Kind::Start => format!("server {} was started", capture.server(record)),
+        Kind::Died => format!("server {} died", capture.server(record)),
         Kind::Finish => "the run ended".to_owned(),
         Kind::OutputTruncated => {
             "the recording reached its size limit; later output of the servers is missing".to_owned()

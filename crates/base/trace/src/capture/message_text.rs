@@ -14,7 +14,7 @@ pub(super) fn describe(payload: &[u8]) -> (String, String) {
         );
     };
     let text = text.trim_end_matches(['\r', '\n']);
-    let kind = kind_of_text(text.trim_start_matches(is_space));
+    let kind = kind_of_text(text.trim_start());
     (first_chars(&kind, KIND_CHARS_MAX).to_owned(), shortened(text, payload.len()))
 }
 
@@ -65,11 +65,6 @@ pub(super) fn is_control(byte: u8) -> bool {
     matches!(byte, 0..=8 | 0x0b | 0x0c | 0x0e..=0x1f | 0x7f)
 }
 
-/// White space as Python defines it.
-pub(super) fn is_space(character: char) -> bool {
-    character.is_whitespace() || matches!(character, '\x1c'..='\x1f')
-}
-
 fn kind_of_text(text: &str) -> String {
     let is_short = first_chars(text, JSON_CHARS_MAX).len() == text.len();
     if text.starts_with(['{', '[']) && is_short && json::members(text, Controls::Allowed).is_some() {
@@ -105,12 +100,12 @@ fn type_field(text: &str) -> Option<&str> {
         text.strip_prefix(['"', '\'']).unwrap_or(text)
     }
     text.match_indices([':', '=']).find_map(|(at, _)| {
-        let before = text[..at].trim_end_matches(is_space);
+        let before = text[..at].trim_end();
         let name = before.strip_suffix(['"', '\'']).unwrap_or(before).rsplit(|c| !is_word(c)).next()?;
         let name = name.to_ascii_lowercase();
         let is_type =
             name == "kind" || name.strip_suffix("type").is_some_and(|rest| rest.chars().count() <= 8);
-        let value = unquoted(text[at + 1..].trim_start_matches(is_space));
+        let value = unquoted(text[at + 1..].trim_start());
         value.split(|c| !is_word(c) && c != '-').next().filter(|value| is_type && value.starts_with(is_word))
     })
 }
@@ -134,9 +129,7 @@ fn kind_of_json(value: &str, depth: usize) -> Option<String> {
         let label = match (json::string(item), item) {
             (Some(text), _) if first_word(&text).is_some() => return word(&text),
             (Some(text), _) => text,
-            (_, "true") => "True".to_owned(),
-            (_, "false") => "False".to_owned(),
-            _ if item.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit()) => json::normalize(item),
+            _ if item.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit()) => item.to_owned(),
             _ => continue,
         };
         // A number under a short key such as `t` is more often a time or a term.
@@ -171,3 +164,35 @@ const TYPE_KEYS: [&str; 15] = [
     "op", "cmd", "command", "action", "method", "verb", "event", "phase",
 ];
 const ENVELOPE_KEYS: [&str; 5] = ["body", "msg", "message", "payload", "data"];
+
+#[cfg(test)]
+mod tests {
+    use super::describe;
+
+    #[test]
+    fn kinds() {
+        for (text, kind) in [
+            ("P1a 3 4", "P1a"),
+            ("2|vote-request|song", "vote-request"),
+            ("from=1 type=ack", "ack"),
+            ("17", "number"),
+            (r#"{"from": 1, "Msg_Type": "PREPARE"}"#, "PREPARE"),
+            (r#"{"t": 1.5, "op": "add"}"#, "add"),
+            (r#"{"type": 3}"#, "type 3"),
+            (r#"{"from": 0, "body": {"P2b": {"slot": 1}}}"#, "P2b"),
+            (r#"[1, "commit", Infinity]"#, "commit"),
+            (r#"{"a": 1, "b": 2}"#, "json"),
+            ("{'sender': 1, 'type': 'ping'}", "ping"),
+            (&"[".repeat(5000), "text"),
+        ] {
+            assert_eq!(describe(text.as_bytes()).0, kind, "{text:.50}");
+        }
+    }
+
+    #[test]
+    fn java_strings_are_text_and_other_bytes_are_hex() {
+        assert_eq!(describe(b"say \xed\xa0\xbd\xed\xb8\x80"), ("say".into(), "say 😀".into()));
+        assert_eq!(describe(b"\x80\x04a"), ("binary".into(), "80 04 61".into()));
+        assert!(describe(&[0; 1000]).1.ends_with("00 … (1000 bytes)"));
+    }
+}

@@ -2,13 +2,13 @@
 
 use std::cell::OnceCell;
 use std::collections::VecDeque;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use super::json::{self, Controls};
-use super::message_text::{first_chars, is_space};
-use super::ordered_map::OrderedMap;
+use super::message_text::first_chars;
 use super::records::{Capture, Kind};
 use super::{MASTER, note, omission};
 use crate::{Event, What};
@@ -29,12 +29,13 @@ pub(super) fn chunks(capture: &Capture) -> Vec<Chunk> {
     let mut lives = SortedMap::new();
     let mut latest: SortedMap<(i64, usize, &str), usize> = SortedMap::new();
     for record in &capture.records {
-        let life = lives.entry(record.server).or_insert(0);
+        let Some(server) = record.server else { continue };
+        let life = lives.entry(server).or_insert(0);
         *life += usize::from(record.event == Kind::Start);
         if record.event != Kind::Stderr {
             continue;
         }
-        let key = (record.server, *life, record.stream.as_str());
+        let key = (server, *life, record.stream.as_str());
         let mut text = record.text.as_str();
         if let Some(&index) = latest.get(&key).filter(|&&index| !chunks[index].text.ends_with('\n')) {
             let end = text.find('\n').map_or(text.len(), |newline| newline + 1);
@@ -43,12 +44,7 @@ pub(super) fn chunks(capture: &Capture) -> Vec<Chunk> {
         }
         if !text.is_empty() {
             latest.insert(key, chunks.len());
-            chunks.push(Chunk {
-                at_ns: record.at_ns,
-                server: record.server,
-                life: *life,
-                text: text.to_owned(),
-            });
+            chunks.push(Chunk { at_ns: record.at_ns, server, life: *life, text: text.to_owned() });
         }
     }
     chunks
@@ -69,8 +65,8 @@ pub(super) fn notes_including(capture: &Capture, chunks: &[Chunk], wanted: &[Chu
 
 /// A `state:` note for each change of a published state, and `stderr:` notes for all other lines.
 fn notes(capture: &Capture, chunks: &[Chunk]) -> Vec<Event> {
-    let mut outputs: OrderedMap<i64, Output> = OrderedMap::default();
-    let mut changes: OrderedMap<i64, Notes<Vec<Rc<Field>>>> = OrderedMap::default();
+    let mut outputs: SortedMap<i64, Output> = SortedMap::new();
+    let mut changes: SortedMap<i64, Notes<Vec<Rc<Field>>>> = SortedMap::new();
     let mut states: SortedMap<(i64, usize), Vec<Rc<Field>>> = SortedMap::new();
     let mut previous = SortedMap::new();
     for chunk in chunks {
@@ -79,23 +75,24 @@ fn notes(capture: &Capture, chunks: &[Chunk]) -> Vec<Event> {
                 previous.remove(&chunk.server);
                 let state = states.entry((chunk.server, chunk.life)).or_default();
                 if update(state, &fields) {
-                    changes.entry(chunk.server).push(chunk.at_ns, state.clone());
+                    changes.entry(chunk.server).or_default().push(chunk.at_ns, state.clone());
                 }
             } else {
-                outputs.entry(chunk.server).add(chunk, line, previous.insert(chunk.server, (chunk, line)));
+                let before = previous.insert(chunk.server, (chunk, line));
+                outputs.entry(chunk.server).or_default().add(chunk, line, before);
             }
         }
     }
     let mut events = Vec::new();
-    for (server, Output { notes, .. }) in outputs.entries {
+    for (server, Output { notes, .. }) in outputs {
         let name = capture.name(server);
         events.extend(notes.remark(&format!("chunks of server {name}'s output")));
         for (at_ns, text) in notes.head.iter().chain(&notes.tail) {
-            let text = text.trim_end_matches(is_space);
+            let text = text.trim_end();
             events.extend((!text.is_empty()).then(|| note(*at_ns, &name, format!("stderr: {text}"))));
         }
     }
-    for (server, mut notes) in changes.entries {
+    for (server, mut notes) in changes {
         let name = capture.name(server);
         if let Some(remark) = notes.remark(&format!("changes of server {name}'s state")) {
             // The state is unknown in the gap, so the last one before it must not remain on display.
@@ -147,7 +144,7 @@ impl Output {
     fn add(&mut self, chunk: &Chunk, mut line: &str, previous: Option<(&Chunk, &str)>) {
         let chars = line.chars().count();
         if let Some((before, line_before)) = previous
-            && let is_indented = [line, line_before].iter().any(|line| line.starts_with(is_space))
+            && let is_indented = [line, line_before].iter().any(|line| line.starts_with(char::is_whitespace))
             && before.life == chunk.life
             && chunk.at_ns - before.at_ns <= if is_indented { GAP_NS } else { 0 }
             && self.last_note_chars + chars < NOTE_CHARS_MAX
@@ -185,12 +182,13 @@ fn published(line: &str) -> Option<Vec<(String, &str)>> {
 
 /// Merges published fields into a state, and returns whether it has changed.
 fn update(state: &mut Vec<Rc<Field>>, fields: &[(String, &str)]) -> bool {
-    let mut latest: OrderedMap<&str, &str> = OrderedMap::default();
-    for (name, value) in fields {
-        *latest.entry(first_chars(name, NAME_CHARS_MAX)) = value;
-    }
+    let shortened = || fields.iter().map(|(name, value)| (first_chars(name, NAME_CHARS_MAX), *value));
+    // A repeated name keeps its first place and its last value.
+    let mut latest = SortedMap::new();
+    latest.extend(shortened());
     let mut has_changed = false;
-    for (name, value) in latest.entries {
+    for (name, _) in shortened() {
+        let Some(value) = latest.remove(name) else { continue };
         let value = json::string(value).unwrap_or_else(|| json::normalize(value));
         let field = Rc::new(Field { name: name.to_owned(), value, encoded: OnceCell::new() });
         match state.iter().position(|old| old.name == name) {
@@ -221,18 +219,14 @@ impl Field {
             } else {
                 let (head, rest) = self.value.split_at(first_chars(&self.value, kept).len());
                 let (middle, tail) = rest.split_at(first_chars(rest, chars - 2 * kept).len());
-                json::quote(&format!("{head} …{:08x}… {tail}", crc32(middle)))
+                let checksum = BuildHasherDefault::<DefaultHasher>::new().hash_one(middle) >> 32;
+                json::quote(&format!("{head} …{checksum:08x}… {tail}"))
             };
             let text = format!("{}: {value}", json::quote(&self.name));
             let chars = text.chars().count();
             (text, chars)
         })
     }
-}
-
-fn crc32(text: &str) -> u32 {
-    let shift = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0xedb8_8320);
-    !text.bytes().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(byte), shift))
 }
 
 /// An indented line that follows within this time joins the same note.

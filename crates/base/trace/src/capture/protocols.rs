@@ -5,12 +5,14 @@
 //! through `credentials`, even if its message is incomplete.
 
 mod http;
+#[cfg(feature = "tester")]
 mod http2;
+#[cfg(feature = "tester")]
 mod postgres;
 mod proxy;
 mod redis;
 mod side;
-#[cfg(test)]
+#[cfg(all(test, feature = "tester"))]
 mod tests;
 mod text;
 mod tls;
@@ -53,9 +55,11 @@ pub(super) fn decode(streams: [&Stream; 2], limit: impl Fn(&Stream) -> usize) ->
 /// Returns whether the next bytes of a client and a server have a known protocol.
 fn decode_layer<'a>(client: &mut Side<'a>, server: &mut Side<'a>) -> bool {
     let (protocol, decode): (_, fn(&mut Side<'a>, &mut Side<'a>)) = match client.rest() {
+        #[cfg(feature = "tester")]
         data if data.starts_with(http2::PREFACE) => (Protocol::Http2, http2::decode),
         data if proxy::is_header(data) => (Protocol::Other, proxy::decode),
         data if http::is_request(data) => (Protocol::Http, http::decode),
+        #[cfg(feature = "tester")]
         data if postgres::is_startup(data) => (Protocol::Postgres, postgres::decode),
         data if tls::is_client_hello(data) => (Protocol::Other, tls::decode),
         data if redis::is_exchange(data, server.rest()) => (Protocol::Redis, redis::decode),

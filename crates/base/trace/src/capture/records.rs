@@ -1,7 +1,10 @@
-//! The lines of a capture, as `master/ovid_master/trace/capture.py` writes them.
+//! The lines of a capture, as the engine and `master/ovid_master/trace/capture.py` write them.
+
+use std::fmt::{self, Write as _};
 
 use ovid_agent::sorted::SortedMap;
-use serde::Deserialize;
+use serde::de::Visitor;
+use serde::{Deserialize, Deserializer};
 
 pub(super) struct Capture {
     /// In time order.
@@ -23,7 +26,9 @@ pub(super) struct Record {
     #[serde(rename = "at")]
     at_seconds: f64,
     pub(super) unix_ns: u64,
-    pub(super) server: i64,
+    /// The line of the master's script.
+    pub(super) line: Option<u64>,
+    pub(super) server: Option<i64>,
     pub(super) from: i64,
     pub(super) to: i64,
     /// The number of a connection or of a datagram.
@@ -32,7 +37,7 @@ pub(super) struct Record {
     pub(super) port: u16,
     pub(super) size: usize,
     /// A text, a payload in Base64, or the reason why a connection ended.
-    #[serde(alias = "data", alias = "why")]
+    #[serde(alias = "data", alias = "why", deserialize_with = "escaped_text")]
     pub(super) text: String,
     pub(super) stream: String,
     /// All blocked links, as sender and receiver.
@@ -49,6 +54,10 @@ pub(super) enum Kind {
     Fault,
     Sent,
     Heard,
+    Command,
+    Answer,
+    Message,
+    Problem,
     Stderr,
     Cut,
     Open,
@@ -80,6 +89,22 @@ impl Capture {
         Self { finish_ns: finish.map_or(0, |record| record.at_ns), records, names }
     }
 
+    /// When the run began, in nanoseconds since 1970.
+    pub(super) fn origin_ns(&self) -> u64 {
+        self.records.iter().find(|record| record.event == Kind::Origin).map_or(0, |record| record.unix_ns)
+    }
+
+    /// The name of a record's server.
+    pub(super) fn server(&self, record: &Record) -> String {
+        self.name(record.server.unwrap_or_default())
+    }
+
+    /// The text of a problem, with its server if it has one.
+    pub(super) fn problem(&self, record: &Record) -> String {
+        let subject = record.server.map(|server| format!("server {}: ", self.name(server)));
+        format!("problem: {}{}", subject.unwrap_or_default(), record.text)
+    }
+
     /// The name that the event `names` gives to a host, or else its number.
     pub(super) fn name(&self, host: i64) -> String {
         self.names.get(&host).cloned().unwrap_or_else(|| host.to_string())
@@ -90,10 +115,35 @@ impl Record {
     /// `None` if the line's writer was killed in the middle of it.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
     fn parse(line: &str) -> Option<Self> {
-        // Python writes a byte of a file name that is not UTF-8 as a lone surrogate, which serde rejects.
-        let parsed =
-            serde_json::from_str(line).or_else(|_| serde_json::from_str(&line.replace(r"\udc", r"\\x")));
-        let record: Self = parsed.ok()?;
+        let record: Self = serde_json::from_str(line).ok()?;
         Some(Self { at_ns: ((record.at_seconds * 1e6).round() as u64).saturating_mul(1000), ..record })
     }
+}
+
+/// The master writes a byte that is not UTF-8 as a lone surrogate (PEP 383), which only a byte string can hold.
+/// The result shows such a byte as `\xff`.
+fn escaped_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    struct Text;
+
+    impl Visitor<'_> for Text {
+        type Value = String;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a string")
+        }
+
+        fn visit_bytes<E>(self, mut bytes: &[u8]) -> Result<String, E> {
+            let mut text = String::new();
+            while let Some(chunk) = bytes.utf8_chunks().next() {
+                text += chunk.valid();
+                // The line is UTF-8, so anything else is the three bytes of a surrogate.
+                let [_, high, low, ref rest @ ..] = bytes[chunk.valid().len()..] else { break };
+                _ = write!(text, "\\x{:02x}", high << 6 | low & 0x3f);
+                bytes = rest;
+            }
+            Ok(text)
+        }
+    }
+
+    deserializer.deserialize_bytes(Text)
 }

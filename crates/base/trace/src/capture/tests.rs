@@ -1,24 +1,41 @@
-//! Compares this converter with the one in Python on seeded captures.
+//! Converts seeded captures. `tests/python/scripts/test_tracing.py` has the cases for a master's captures.
 
 use std::fmt::{Arguments, Write};
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
 
-use super::{convert, convert_application, decode};
-use crate::{Event, History, Trace, page};
+use super::{convert, convert_application};
+use crate::{History, Trace, page};
 
 #[test]
-fn both_converters_agree_on_mixed_runs() {
-    assert_converters_agree(&(0..SEEDS).map(mixed_run).collect::<Vec<_>>());
+fn any_run_gives_a_valid_trace_and_a_log_without_control_characters() {
+    for capture in (0..SEEDS).map(mixed_run).chain([String::new()]) {
+        let (trace, log) = converted(&capture);
+        let count = |name| trace.matches(&format!(r#""event":"{name}""#)).count();
+        assert_eq!(count("send"), count("receive") + count("drop"), "{capture}");
+        assert!(
+            !log.contains(|it: char| it.is_control() && it != '\n' && it != '\t' || it == '\u{202e}'),
+            "{log}"
+        );
+    }
 }
 
 #[test]
-fn both_converters_agree_on_a_run_beyond_the_limits_and_on_an_empty_one() {
-    assert_converters_agree(&[run_beyond_the_limits(), String::new()]);
+fn a_run_beyond_the_limits_says_what_it_omits() {
+    let (trace, log) = converted(&run_beyond_the_limits());
+    for text in [
+        "omitted: Only the first 500 of 510 connections are marked.",
+        "of 15300 messages of kind ping are shown. The others are repeats.",
+        "omitted: 100 chunks of server n10's output are not shown.",
+        "omitted: 100 changes of server n10's state are not shown.",
+        r#""text":"state: {}""#,
+        r#""kind":"other""#,
+    ] {
+        assert!(trace.contains(text), "{text}");
+    }
+    assert!(log.contains(" lines are omitted]\n") && log.len() < (8 << 20) + 100);
 }
 
 #[test]
@@ -28,7 +45,8 @@ fn a_link_in_place_of_a_result_is_not_followed() {
     for name in ["log.txt", "run.jsonl"] {
         std::os::unix::fs::symlink(&target, folder.path().join(name)).unwrap();
     }
-    assert_eq!(convert(folder.path()).unwrap().len(), 2);
+    convert(folder.path()).unwrap();
+    assert_eq!(fs::read_to_string(folder.path().join("run.jsonl")).unwrap().lines().count(), 2);
     assert!(!target.exists());
 }
 
@@ -78,47 +96,15 @@ fn the_story_accepts_any_run_and_leaves_the_log_as_it_is() {
     }
 }
 
-fn assert_converters_agree(captures: &[String]) {
-    let root = tempfile::tempdir().unwrap();
-    let folder = |side: &str, index: usize| root.path().join(format!("{side}-{index}"));
-    for (index, capture) in captures.iter().enumerate() {
-        for side in ["python", "rust"] {
-            fs::create_dir(folder(side, index)).unwrap();
-            fs::write(folder(side, index).join("run.capture"), capture).unwrap();
-        }
-        fs::write(folder("python", index).join("run.decoded"), decode(capture.as_bytes())).unwrap();
-    }
-    // This crate has no program, so Python reads what `ovid trace decode` would print from a file.
-    let script = "import pathlib, sys\nfrom ovid_master.trace import protocols, tracing\n\
-                  protocols._run_decoder = lambda capture: capture.with_suffix('.decoded').read_bytes()\n\
-                  for folder in sys.argv[1:]: tracing.convert(pathlib.Path(folder))";
-    let mut python = Command::new("python3")
-        .args(["-B", "-c", script])
-        .args((0..captures.len()).map(|index| folder("python", index)))
-        .env("PYTHONPATH", Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../master"))
-        .spawn()
-        .expect("python3 is installed");
-    let converted: Vec<_> = (0..captures.len()).map(|index| convert(&folder("rust", index))).collect();
-    assert!(python.wait().unwrap().success());
-    for (index, events) in converted.into_iter().enumerate() {
-        let read = |side, file| fs::read_to_string(folder(side, index).join(file)).unwrap();
-        let (ours, theirs) = (read("rust", "run.jsonl"), read("python", "run.jsonl"));
-        let counts = [ours.lines().count(), theirs.lines().count()];
-        for (our, their) in ours.lines().zip(theirs.lines()).filter(|(our, their)| our != their) {
-            // Python adds the script line to some events, and orders some fields differently.
-            let parse = |line| serde_json::from_str::<Event>(line).unwrap();
-            assert_eq!(parse(our), parse(their), "capture {index}");
-        }
-        assert_eq!(counts, [events.unwrap().len(); 2], "capture {index}");
-        let (ours, theirs) = (read("rust", "log.txt"), read("python", "log.txt"));
-        assert_eq!(
-            ours.lines().zip(theirs.lines()).find(|(our, their)| our != their),
-            None,
-            "capture {index}"
-        );
-        assert_eq!(ours.len(), theirs.len(), "capture {index}");
-        assert!(!folder("rust", index).join("run.capture").exists());
-    }
+/// The trace and the log.
+fn converted(capture: &str) -> (String, String) {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name| folder.path().join(name);
+    fs::write(path("run.capture"), capture).unwrap();
+    convert(folder.path()).unwrap();
+    assert!(!path("run.capture").exists());
+    assert!(Trace::read(&[path("run.jsonl")]).unwrap().remarks.is_empty());
+    (fs::read_to_string(path("run.jsonl")).unwrap(), fs::read_to_string(path("log.txt")).unwrap())
 }
 
 /// A run with a few connections, and with faults and output in between.

@@ -8,11 +8,9 @@ use std::ops::Range;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ovid_agent::sorted::{SortedMap, SortedSet};
-use serde_json::{Value, json};
 
 use super::framing::{self, Frame, Stream};
 use super::message_text::describe;
-use super::ordered_map::OrderedMap;
 use super::protocols::{Channel, Protocol};
 use super::records::{Capture, Kind, Record};
 use super::story::Exchange;
@@ -30,8 +28,16 @@ pub(super) struct Observed {
     pub(super) kinds: SortedSet<String>,
 }
 
-pub(super) fn observe(capture: &Capture, subject: Subject) -> Observed {
-    let traffic = Traffic::of(capture);
+/// Leaves out the traffic between the pairs of servers that have `recorded` it themselves.
+pub(super) fn observe(
+    capture: &Capture,
+    subject: Subject,
+    recorded: &SortedSet<(String, String)>,
+) -> Observed {
+    let is_wanted =
+        |from, to| recorded.is_empty() || !recorded.contains(&(capture.name(from), capture.name(to)));
+    let mut traffic = Traffic::of(capture);
+    traffic.opened.retain(|opened| is_wanted(opened.from, opened.to));
     let (mut events, mut remarks) = (Vec::new(), Vec::new());
     if traffic.opened.len() > LINKS_MAX {
         remarks
@@ -48,6 +54,7 @@ pub(super) fn observe(capture: &Capture, subject: Subject) -> Observed {
         }
     }
     let mut messages = traffic.messages();
+    messages.retain(|message| is_wanted(message.ends.0, message.ends.1));
     messages.sort_by_key(|message| message.sent_ns);
     label(&mut messages, subject);
     let (exchanges, kinds) = match subject {
@@ -58,17 +65,6 @@ pub(super) fn observe(capture: &Capture, subject: Subject) -> Observed {
         events.extend(traffic.message_events(capture, message, Some(id)));
     }
     Observed { events, remarks, exchanges, kinds }
-}
-
-/// For each direction with a known protocol: its link, its sender, and its messages.
-pub(super) fn decoded(capture: &Capture) -> Value {
-    let traffic = Traffic::of(capture);
-    let directions = traffic.directions.entries.iter().zip(traffic.decode());
-    let known = directions.filter(|(_, frames)| !frames.is_empty()).map(|(&((link, from, _), _), frames)| {
-        let messages: Value = frames.iter().map(|it| json!([it.span.start, it.span.end, it.label])).collect();
-        json!({"link": link, "from": capture.name(from), "messages": messages})
-    });
-    known.collect()
 }
 
 #[derive(Clone, Default)]
@@ -114,7 +110,7 @@ struct Traffic<'a> {
     opened: Vec<&'a Record>,
     ports: SortedMap<u64, u16>,
     closed: SortedMap<u64, &'a Record>,
-    directions: OrderedMap<(u64, i64, i64), Direction>,
+    directions: SortedMap<(u64, i64, i64), Direction>,
     datagrams: Vec<(&'a Record, Vec<u8>)>,
     arrivals_ns: SortedMap<u64, Vec<u64>>,
     truncated_ns: Option<u64>,
@@ -128,7 +124,7 @@ impl<'a> Traffic<'a> {
             let data = || BASE64_STANDARD.decode(&record.text).unwrap_or_default();
             match record.event {
                 Kind::Deliver => {
-                    let deliveries = &mut traffic.directions.entry((id, from, to)).deliveries;
+                    let deliveries = &mut traffic.directions.entry((id, from, to)).or_default().deliveries;
                     deliveries.push((
                         deliveries.last().map_or(0, |last| last.0).saturating_add(record.size),
                         at_ns,
@@ -145,7 +141,8 @@ impl<'a> Traffic<'a> {
                 Kind::Write => {
                     let data = data();
                     if !data.is_empty() {
-                        let Direction { stream, write_times, .. } = traffic.directions.entry((id, from, to));
+                        let Direction { stream, write_times, .. } =
+                            traffic.directions.entry((id, from, to)).or_default();
                         stream.data.extend(data);
                         stream.write_ends.push(stream.data.len());
                         write_times.push(at_ns);
@@ -160,19 +157,25 @@ impl<'a> Traffic<'a> {
     }
 
     fn streams(&self) -> Vec<&Stream> {
-        self.directions.entries.iter().map(|(_, way)| &way.stream).collect()
+        self.directions.values().map(|way| &way.stream).collect()
     }
 
     /// The messages of known protocols in each direction.
     fn decode(&self) -> Vec<Vec<Frame>> {
         let (streams, silence) = (self.streams(), Stream::default());
         let limit = framing::limit(&streams);
-        let mut links: SortedMap<u64, Vec<usize>> = SortedMap::new();
-        for (index, &((link, ..), _)) in self.directions.entries.iter().enumerate() {
-            links.entry(link).or_default().push(index);
+        let mut links: SortedMap<u64, Vec<(u64, usize)>> = SortedMap::new();
+        for (index, (&(link, ..), way)) in self.directions.iter().enumerate() {
+            links
+                .entry(link)
+                .or_default()
+                .push((way.write_times.first().copied().unwrap_or(u64::MAX), index));
         }
         let mut decoded = vec![Vec::new(); streams.len()];
-        for indexes in links.values() {
+        for mut ends in links.into_values() {
+            // The end that wrote first is tried as the client first.
+            ends.sort_unstable();
+            let indexes: Vec<usize> = ends.into_iter().map(|(_, index)| index).collect();
             let both = [0, 1].map(|end| indexes.get(end).map_or(&silence, |&index| streams[index]));
             for (&index, frames) in indexes.iter().zip(protocols::decode(both, &limit)) {
                 decoded[index] = frames;
@@ -183,8 +186,8 @@ impl<'a> Traffic<'a> {
 
     fn messages(&self) -> Vec<Message<'_>> {
         let mut messages = Vec::new();
-        for (&((link, from, to), ref way), frames) in
-            self.directions.entries.iter().zip(framing::cut(&self.streams(), self.decode()))
+        for ((&(link, from, to), way), frames) in
+            self.directions.iter().zip(framing::cut(&self.streams(), self.decode()))
         {
             let Direction { stream, write_times, deliveries } = way;
             let written_ns = |offset| write_times[stream.write_ends.partition_point(|&end| end < offset)];
@@ -297,13 +300,13 @@ fn label(messages: &mut [Message<'_>], subject: Subject) {
     }
 }
 
-/// The number of messages of each kind, in order of first appearance.
+/// The number of messages of each kind.
 fn count_kinds<'a>(messages: impl Iterator<Item = &'a Message<'a>>) -> Vec<(&'a str, usize)> {
-    let mut counts = OrderedMap::default();
+    let mut counts = SortedMap::new();
     for message in messages {
-        *counts.entry(message.kind.as_str()) += 1;
+        *counts.entry(message.kind.as_str()).or_default() += 1;
     }
-    counts.entries
+    counts.into_iter().collect()
 }
 
 /// Limits the number of messages. Repeats are left out before any message with new contents is.

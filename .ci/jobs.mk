@@ -301,8 +301,6 @@ $(addprefix upgrade/,$(releases)): upgrade/%: $(build) build/%
 	export PYTHONPATH=clients/python/src
 	$(python) tests/upgrade/rolling.py $* "$$(.ci/old-release $*)" $(ovid)
 	$(if $(filter 5c4e4beb,$*),$(python) tests/upgrade/herd_mail.py "$$(.ci/old-release $*)" $(ovid))
-upgrade/graders: $(build)
-	for release in 86bc1ce9 fefb6314 5ceda3e8; do python3 tests/upgrade/virtual_time.py $$release $(ovid); done
 
 arm64-parts = $(addprefix arm64/6.12/,stepper linux engine labs) $(call size,,$(addprefix arm64/6.1/,stepper linux engine labs))
 arm64/%: private inputs = $(tester) .ci/arm64 .ci/arm64-rust
@@ -334,7 +332,7 @@ busy:
 compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) platform/replay seeds/linux simulations \
 	$(call size,$(references) ignored,$(seeded-crates) seeds/root simulations/herd) $(threaded) solutions/hashicorp \
 	cpython/all servers compose $(addprefix python/,$(sweep-files)) $(sampled-tests) $(safe-systems) safe/bank ext4 \
-	upgrade/graders slurm
+	slurm
 waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
 background: $(call size,package/msrv lint/arm64 documentation oracle/proto,oracle/raft)
 alone: $(packages) $(call size,package/service test-tester grade/readme netns/homes-in-time,)

@@ -78,7 +78,7 @@ def for_ptrace(cause: str) -> str:
     """What lets ovid trace servers on this machine."""
     if sys.platform != "linux":
         return LINUX
-    if cause.startswith((own_program.NOT_FOUND, own_program.TOO_OLD)):
+    if cause.startswith((own_program.NOT_FOUND, own_program.TOO_OLD, own_program.OTHER_VERSION)):
         return "In a checkout, master/build makes it."
     if _setting("kernel.yama.ptrace_scope") in ("2", "3"):
         return "Set the sysctl kernel.yama.ptrace_scope to 1; a value of 3 needs a reboot."

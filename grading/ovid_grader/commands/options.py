@@ -26,7 +26,7 @@ from ovid_grader.sandbox.order import MIB, Limits
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master.run.trials import VIRTUAL_TIME
 from ovid_master.script import handout_file
-from ovid_master.system import debug_flags
+from ovid_master.system import debug_flags, own_program
 from ovid_master.system.calling import called_as
 from ovid_master.system.parser import Parser
 
@@ -502,6 +502,13 @@ def isolation_of(options: argparse.Namespace, uses_relay: bool, sandboxes: Sandb
         found.why_no_virtual_time = found.why_no_relay
     else:
         found.why_no_virtual_time = detection.trial_with_build(VIRTUAL_TIME, found, sandboxes)
+    # This machine may well have virtual time, and wrong solutions can pass without it.
+    if found.why_no_virtual_time.startswith(own_program.OTHER_VERSION):
+        found.release()
+        raise UsageError(
+            f"{found.why_no_virtual_time}. Grade with `{own_program.find_any()} grade`, which has its own master, "
+            f"or set {own_program.VARIABLE} to the matching program"
+        )
     return found
 
 
@@ -594,7 +601,7 @@ def repeat_command(
 
 
 def _quoted(word: str) -> str:
-    """The word as a shell takes it: bytes that are no text, and what would steer a terminal, stand as their numbers."""
+    """Quotes a word for a shell. Invalid bytes and control characters become numeric escapes."""
     if word.isprintable():
         return shlex.quote(word)
     plain = (letter if letter.isprintable() and letter not in "'\\" else _numbers(letter) for letter in word)

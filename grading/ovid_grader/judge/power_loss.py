@@ -40,8 +40,6 @@ def other_extremes(events: list[dict[str, Any]]) -> list[str]:
     if len(starts) == len(last_start):
         return []  # Only a server that restarts can notice a loss.
     losses = [event for event in events if event["event"] == report.POWER_LOSS]
-    if not losses:
-        return ["all", "none"]  # An older ovid does not report them.
     noticed = [event for event in losses if event["at"] <= last_start[event["server"]]]
     return [
         loss for loss, key in (("all", "has_spared"), ("none", "has_taken")) if any(it[key] for it in noticed)

@@ -77,7 +77,7 @@ def trial(kind: str, found: Isolation, sandboxes: Sandboxes) -> str:
 def trial_with_build(kind: str, found: Isolation, sandboxes: Sandboxes) -> str:
     """Like `trial`, but builds the program if it is missing or out of date in a checkout."""
     why = trial(kind, found, sandboxes)
-    needs_build = why.startswith((own_program.NOT_FOUND, own_program.TOO_OLD))
+    needs_build = why.startswith((own_program.NOT_FOUND, own_program.TOO_OLD, own_program.OTHER_VERSION))
     return trial(kind, found, sandboxes) if needs_build and build_program() else why
 
 

@@ -20,11 +20,11 @@ class Debugging:
         """Call this before the first server starts. Without a console, `--attach` only loads the agent."""
         flags = self._flags
         if self._engine.console:
-            self._engine.tell("console", 0)
+            self._engine.tell("console")
         if flags.attach is not None:
-            self._engine.tell("load_agent", int(flags.attach), flags.debugger)
+            self._engine.tell("load_agent", host=int(flags.attach), debugger=flags.debugger)
         if flags.stop_at is not None:
-            self._end_on(self._engine.ask("stop_at", 0, flags.stop_at), "--stop-at")
+            self._end_on(self._engine.ask("stop_at", moment=flags.stop_at), "--stop-at")
             self._virtual.on_stop = self._stop
         elif flags.attach is not None and self._engine.console:
             self._attach(flags.attach)
@@ -33,11 +33,11 @@ class Debugging:
         """Call this before the servers are killed."""
         if self._virtual.on_stop is not None and not self._engine.is_closed:
             self._virtual.on_stop = None
-            self._end_on(self._engine.ask("stop_at_end", 0), "--stop-at")
+            self._end_on(self._engine.ask("stop_at_end"), "--stop-at")
             self._stop()
         if self._flags.attach is None and not self._engine.console:
             return
-        state = self._engine.ask("debugging", 0) or {}
+        state = self._engine.ask("debugging") or {}
         self._end_on(state.get("failure"), f"--attach {self._flags.attach}")
         if agent := state.get("agent"):
             self._out.event(report.AGENT, debugger=agent)
@@ -61,20 +61,20 @@ class Debugging:
     def _look(self) -> None:
         assert self._out.capture is not None
         flags = self._flags
-        wanted = {
-            "folder": text_of(self._out.capture.folder.absolute()),
-            "cores": flags.writes_cores,
-            "exec": [[int(host), text_of(command)] for host, command in flags.exec],
-            "shell": None if flags.shell is None else int(flags.shell),
-            "hosts": sorted(self._grid.servers),
-        }
-        seen = self._engine.ask("look", 0, wanted)
+        seen = self._engine.ask(
+            "look",
+            hosts=sorted(self._grid.servers),
+            folder=text_of(self._out.capture.folder.absolute()),
+            writes_cores=flags.writes_cores,
+            commands=[{"host": int(host), "command": text_of(command)} for host, command in flags.exec],
+            shell=None if flags.shell is None else int(flags.shell),
+        )
         cores = [name for name in seen["files"] if name.endswith(".core")]
         self._out.stopped("\n".join(filter(None, [seen["text"].rstrip(), seen["error"]])), cores)
         self._out.note(f"the files are in {self._out.capture.folder}")
 
     def _attach(self, host: str) -> None:
-        error = self._engine.ask("attach", int(host), self._flags.debugger, None, None)
+        error = self._engine.ask("attach", host=int(host), debugger=self._flags.debugger)
         self._end_on(error, f"--attach {host}")
 
     def _end_on(self, error: str | None, flag: str) -> None:

@@ -226,7 +226,7 @@ class Grid:
             if self._allowance:
                 self._allowance.grant(line)
         if self.network.virtual:
-            self.network.virtual.engine.tell("command", 0)
+            self.network.virtual.engine.tell("command")
         if question is None:
             server.connection.send(line)
         else:

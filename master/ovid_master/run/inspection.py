@@ -31,7 +31,7 @@ def report_failed_calls(grid: Grid, server: Server) -> None:
         return
     if not virtual.logs_calls:
         grid.out.note("to see its last failed system calls, add --syscall-log and --trace DIR", server.id)
-    elif calls := virtual.engine.ask("failed_calls", server.id):
+    elif calls := virtual.engine.ask("failed_calls", host=server.id):
         grid.out.event(report.FAILED_CALLS, server=server.id, calls=calls)
         grid.out.note("\n    | ".join(["its last failed system calls:", *calls]), server.id)
 
@@ -41,19 +41,19 @@ def report_threads(grid: Grid) -> None:
     virtual, out = grid.network.virtual, grid.out
     if virtual is None:
         return
-    last = virtual.engine.ask("last_hold", 0) if virtual.is_preempted else None
+    last = virtual.engine.ask("last_hold") if virtual.is_preempted else None
     if last:
-        server, number, at_us, what = last
-        text, is_at_limit = f"at {at_us / 1e6:.6f} s, {what}", number == virtual.holds_max
+        server, number = last["host"], last["number"]
+        text, is_at_limit = f"at {last['at_us'] / 1e6:.6f} s, {last['text']}", number == virtual.holds_max
         out.event(report.LAST_HOLD, server=server, number=number, text=text, is_at_limit=is_at_limit)
         if is_at_limit:
             out.note(f"the last hold: {text}", server)
     # The search traces a script again when it has failed.
     if out.problem_count or (last and out.capture):
-        found = virtual.engine.ask("deadlocks", 0) or []
+        found = virtual.engine.ask("deadlocks") or []
         if isinstance(found, str):
             out.note(f"the run cannot be copied to look for deadlocks: {found}")
             return
-        for server, text in found:
-            out.event(report.DEADLOCK, server=server, text=text)
-            out.note(text, server)
+        for deadlock in found:
+            out.event(report.DEADLOCK, server=deadlock["host"], text=deadlock["text"])
+            out.note(deadlock["text"], deadlock["host"])

@@ -38,17 +38,23 @@ class Quorums:
         if len(servers) < SERVERS_MIN or self._grid.network.paused:
             reason = f"it needs at least {SERVERS_MIN} running servers, of which none is paused"
             raise Mistake(f"Invalid command: {text}", reason)
-        may = [faults.RESET in allowed, faults.KILL in allowed]
-        virtual.engine.tell("quorum", 0, rounds.seed, rounds.count, servers, *may)
+        virtual.engine.tell(
+            "quorum",
+            seed=rounds.seed,
+            rounds=rounds.count,
+            servers=servers,
+            may_reset=faults.RESET in allowed,
+            may_restart=faults.KILL in allowed,
+        )
         try:
             return self._play(rounds, servers, verb.answer)
         finally:
-            virtual.engine.tell("quorum_end", 0)
+            virtual.engine.tell("quorum_end")
 
     def _play(self, rounds: faults.Rounds, servers: list[int], answer: str) -> bool:
         virtual, answered = self._grid.network.virtual, None
         assert virtual is not None
-        while moves := virtual.engine.ask("quorum_moves", 0, answered):
+        while moves := virtual.engine.ask("quorum_moves", answered=answered):
             answered = None
             for name, *arguments in moves:
                 if name == faults.AWAIT:

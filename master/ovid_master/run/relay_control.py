@@ -81,9 +81,9 @@ class EngineRelay:
         """The answer that a relay would give."""
         what, server, links = request["what"], request.get("server", 0), self._links.all
         if what == "scan":
-            return self._engine.ask("scan", server)
+            return self._engine.ask("scan", host=server)
         if what == "summary":
-            return {"links": self._engine.ask_quietly("traffic", 0) or [], "overload": 0}
+            return {"links": self._engine.ask_quietly("traffic") or [], "overload": 0}
         if what == "delay":
             return self._links.longest_delay_seconds()
         if what == "start":
@@ -92,15 +92,17 @@ class EngineRelay:
             self._links.set_broken(server, request["others"], request["is_broken"])
             self._send_links()
         elif what != "fault":
-            self._engine.tell(what, server)
+            self._engine.tell(what, host=server)
         elif (fault := faults.parse(request["words"])).kind in (faults.RESET, faults.PARK, faults.UNPARK):
             self._has_parked |= fault.kind == faults.PARK
-            self._engine.tell(fault.kind, 0, [ends for ends, link in links.items() if matches(fault, link)])
+            self._engine.tell(
+                fault.kind, links=[ends for ends, link in links.items() if matches(fault, link)]
+            )
         else:
             self._links.apply(fault)
             self._send_links()
             if fault.kind == faults.HEAL and self._has_parked:
-                self._engine.tell(faults.UNPARK, 0, list(links))
+                self._engine.tell(faults.UNPARK, links=list(links))
         return None
 
     def close(self) -> None:
@@ -109,7 +111,7 @@ class EngineRelay:
     def _start(self, server: int, port: int) -> None:
         # The port for the master is private, unless the lab has its servers share it with their peers.
         is_shared = any(low <= port <= high for low, high in self._ports)
-        self._engine.tell("host", server, None if is_shared else port)
+        self._engine.tell("host", host=server, private_port=None if is_shared else port)
         if server not in self._servers:
             pairs = [pair for other in self._servers for pair in ((server, other), (other, server))]
             self._servers.add(server)
@@ -117,8 +119,16 @@ class EngineRelay:
 
     def _send_links(self, links: Iterable[Link] | None = None) -> None:
         rows = [
-            [it.sender, it.receiver, it.is_cut, round(it.delay_seconds * 1e6), it.is_split, it.is_merged]
-            + ([it.drop_percent, it.duplicate_percent] if it.drop_percent or it.duplicate_percent else [])
+            {
+                "sender": it.sender,
+                "receiver": it.receiver,
+                "is_cut": it.is_cut,
+                "delay_us": round(it.delay_seconds * 1e6),
+                "is_split": it.is_split,
+                "is_merged": it.is_merged,
+                "drop_percent": it.drop_percent,
+                "duplicate_percent": it.duplicate_percent,
+            }
             for it in links or self._links.all.values()
         ]
-        self._engine.tell("links", 0, rows)
+        self._engine.tell("links", links=rows)

@@ -1,4 +1,4 @@
-"""The process `ovid engine`. crates/tester/engine/src/remote.rs describes its requests."""
+"""The process `ovid engine`. crates/tester/engine/src/remote/messages.rs describes its requests."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
+from ovid_master import VERSION
 from ovid_master.system import console, groups, linux, own_program, process
 from ovid_master.system.traced_host import KILL_SECONDS, Unavailable
 
@@ -42,8 +43,8 @@ class Lent(NamedTuple):
 class Engine:
     """Unless it is lent, it starts with the first request that needs a reply."""
 
-    def __init__(self, on_event: Callable[[int, str, Any], None], lent: Lent | None = None) -> None:
-        """`on_event` gets the server, the name and the value of each event, while `now_us` is the event's time."""
+    def __init__(self, on_event: Callable[[dict[str, Any]], None], lent: Lent | None = None) -> None:
+        """`on_event` gets each event, while `now_us` is the event's time."""
         self.program = -1  # a descriptor of ovid
         self.console: list[int] = []  # the descriptors of console.py
         self.now_us, self.hash = 0, "0" * 12
@@ -53,31 +54,35 @@ class Engine:
         self._failure: Unsupported | None = None
         self.lent, self._on_event = lent, on_event
         self._pipes: tuple[IO[bytes], IO[bytes]] | None = None
-        self._requests: list[list[object]] = []
+        self._requests: list[object] = []
         self._popen: subprocess.Popen[bytes] | None = None
         self._record: groups.Record | None = None
 
-    def tell(self, *request: object) -> None:
+    def tell(self, request: str, /, **fields: object) -> None:
         """Sends a request together with the next one that needs a reply."""
-        self.has_news |= request[0] not in QUIET_REQUESTS
-        self._requests.append(list(request))
+        self.has_news |= request not in QUIET_REQUESTS
+        self._requests.append({request: fields} if fields else request)
 
-    def ask(self, *request: object) -> Any:  # noqa: ANN401 - JSON
+    def ask(self, request: str, /, **fields: object) -> Any:  # noqa: ANN401 - JSON
         """The result of a request, or None if the engine has been closed."""
-        self.tell(*request)
+        self.tell(request, **fields)
         requests, self._requests = self._requests, []
         if self.is_closed:
             return None
+        if self._pipes is None:
+            self._pipes = self._start()
+            self._check_version()
         reply = self._exchange(ENCODER.encode(requests).encode() + b"\n")
-        for self.now_us, server, name, value in reply["events"]:
-            self._on_event(server, name, value)
+        for event in reply["events"]:
+            self.now_us = event["at_us"]
+            self._on_event(event)
         self.now_us, self.hash = reply["now_us"], reply["hash"]
         return reply["result"]
 
-    def ask_quietly(self, *request: object) -> Any:  # noqa: ANN401 - JSON
+    def ask_quietly(self, request: str, /, **fields: object) -> Any:  # noqa: ANN401 - JSON
         """For cleaning up, which must go on if the engine fails. `take_failure` then has the reason."""
         try:
-            return self.ask(*request)
+            return self.ask(request, **fields)
         except Unsupported as failure:
             self._failure = failure
             return None
@@ -96,7 +101,7 @@ class Engine:
         """Returns when all servers are gone."""
         if self.lent:
             self._requests = []
-            self.ask_quietly("end", 0)
+            self.ask_quietly("end")
         popen, self._popen, self.is_closed = self._popen, None, True
         for pipe in self._pipes or ():
             with contextlib.suppress(OSError):
@@ -109,9 +114,26 @@ class Engine:
             groups.forget(self._record)
             self._errors.close()
 
+    def _check_version(self) -> None:
+        """The requests change between versions, and so do the runs that they give."""
+        popen = self._popen
+        try:
+            version = self._exchange(b'["version"]\n')["result"]
+        except Unsupported as failure:
+            if popen is None:
+                raise
+            # An engine that predates this request ends when it gets it.
+            if popen.returncode > 0 and _is_ovid(self.program):
+                raise Unavailable(f"{own_program.OTHER_VERSION}, but an earlier one") from None
+            _, newline, quoted = str(failure).partition("\n")
+            raise Unavailable(own_program.TOO_OLD + newline + quoted) from None
+        if version != VERSION:
+            self.close()
+            raise Unavailable(f"{own_program.OTHER_VERSION}, but {version}")
+
     def _exchange(self, line: bytes) -> Any:  # noqa: ANN401 - JSON
-        is_new = self._pipes is None
-        requests, replies = self._pipes = self._pipes or self._start()
+        assert self._pipes is not None
+        requests, replies = self._pipes
         with contextlib.suppress(OSError, ValueError):
             requests.write(line)
             requests.flush()
@@ -123,8 +145,6 @@ class Engine:
         lines = self._errors.read().decode(errors="replace").splitlines()[-process.TAIL_LINES :]
         quoted = "".join(f"\n    | {line}" for line in lines)
         self.close()
-        if is_new:
-            raise Unavailable(own_program.TOO_OLD + quoted)
         raise Unsupported(None, f"the engine {'has failed' if quoted else 'was killed'}{quoted}")
 
     def _start(self) -> tuple[IO[bytes], IO[bytes]]:
@@ -162,6 +182,20 @@ def spawn(
 def text_of(value: str | bytes | Path) -> str:
     """The form in which a request carries bytes, a path or an argument."""
     return os.fsencode(value).decode("latin-1")
+
+
+def _is_ovid(program: int) -> bool:
+    """Whether the program behind a descriptor is any version of ovid."""
+    with contextlib.suppress(OSError, subprocess.SubprocessError):
+        return subprocess.check_output(
+            ["ovid", "--version"],
+            executable=f"/proc/self/fd/{program}",
+            pass_fds=[program],
+            stdin=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            timeout=KILL_SECONDS,
+        ).startswith(b"ovid")
+    return False
 
 
 def _stay_on_this_cpu(others: list[int]) -> None:

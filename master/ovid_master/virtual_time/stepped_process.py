@@ -41,14 +41,17 @@ class SteppedProcess(ServerProcess):
             "words": list(map(text_of, files.shown_command(words) if files else words)),
             "folder": text_of(host.directory),
             "environment": [list(map(text_of, pair)) for pair in launcher.environment().items()],
-            "mounts": [[text_of(shown), text_of(real), is_writable] for shown, real, is_writable in mounts],
+            "mounts": [
+                {"shown": text_of(shown), "real": text_of(real), "is_writable": is_writable}
+                for shown, real, is_writable in mounts
+            ],
             "name": files.host_name if files else None,
             "temporary": text_of(files.temporary) if files else None,
             "power_loss": has_power_loss,
             "total_loss": is_loss_total,
         }
-        if failure := self._engine.ask("start", self.server, program):
-            kind, text = failure
+        if failure := self._engine.ask("start", host=self.server, program=program):
+            kind, text = failure["kind"], failure["text"]
             if kind == "failed":
                 raise Unsupported(self.server, text)
             raise (Unavailable if kind == "unavailable" else ValueError)(text)
@@ -72,7 +75,7 @@ class SteppedProcess(ServerProcess):
 
     def waits(self) -> list[str]:
         """What each thread waits for."""
-        return [] if self.has_ended else self._engine.ask("waits", self.server) or []
+        return [] if self.has_ended else self._engine.ask("waits", host=self.server) or []
 
     def is_running(self) -> bool:
         return not self.has_ended
@@ -84,7 +87,7 @@ class SteppedProcess(ServerProcess):
         """Returns when the server's sockets are closed and its unsynced writes are gone."""
         is_running, self.killed, self.has_ended = not self.has_ended, True, True
         if is_running:
-            self._engine.ask_quietly("kill", self.server)
+            self._engine.ask_quietly("kill", host=self.server)
 
     def reap(self, limit_seconds: float = 0) -> None:
         self.is_reaped = True

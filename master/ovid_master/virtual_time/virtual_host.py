@@ -38,19 +38,19 @@ class VirtualSocket:
         self._peer = ("", 0)
 
     def connect(self, address: tuple[str, int]) -> None:
-        self._number, self._peer = self._engine.ask("connect", self._server, address[1]), address
+        self._number, self._peer = self._engine.ask("connect", host=self._server, port=address[1]), address
         if self._number is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
 
     def send(self, data: bytes) -> int:
-        return int(self._transfer("send", text_of(bytes(data))))
+        return int(self._transfer("send", data=text_of(bytes(data))))
 
     def recv(self, size: int) -> bytes:
-        return str(self._transfer("receive", size)).encode("latin-1")
+        return str(self._transfer("receive", capacity=size)).encode("latin-1")
 
     def close(self) -> None:
         if self._number is not None:
-            self._engine.tell("close", self._server, self._number)
+            self._engine.tell("close", connection=self._number)
             self._number = None
 
     def fileno(self) -> int:
@@ -68,9 +68,9 @@ class VirtualSocket:
 
     setblocking = setsockopt = settimeout
 
-    def _transfer(self, name: str, argument: object) -> int | str:
+    def _transfer(self, request: str, **fields: object) -> int | str:
         result = (
-            None if self._number is None else self._engine.ask(name, self._server, self._number, argument)
+            None if self._number is None else self._engine.ask(request, connection=self._number, **fields)
         )
         if result is None or (isinstance(result, int) and result < 0):
             number = errno.EBADF if result is None else -result

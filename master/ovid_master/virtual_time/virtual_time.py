@@ -71,9 +71,9 @@ class VirtualTime(Clock):
         self.seed, self._has_power_loss = seed, has_power_loss
         steps = int(min(limit_seconds * STEPS_PER_SECOND, US_MAX))
         self.engine = Engine(self._take, lent)
-        self.engine.tell("begin", 0, key, seed % 2**64, steps)
+        self.engine.tell("begin", key=key, seed=seed % 2**64, steps_max=steps)
         self.engine.tell(
-            "rate", 0, MESSAGES_PER_SECOND if messages_per_second is None else messages_per_second
+            "rate", per_second=MESSAGES_PER_SECOND if messages_per_second is None else messages_per_second
         )
         # Sees each step that sends or uses the disk. By returning True it ends the current `select`.
         self.watcher: Callable[[Activity], bool] | None = None
@@ -97,9 +97,9 @@ class VirtualTime(Clock):
         """Sets the descriptor of ovid, and where notices and the traffic go."""
         self.engine.program, self._out = program, out
         if out.capture:
-            self.engine.tell("record", 0, text_of(out.capture.folder.absolute() / capture.FILE))
+            self.engine.tell("record", path=text_of(out.capture.folder.absolute() / capture.FILE))
             if self.logs_calls:
-                self.engine.tell("log_calls", 0, text_of(out.capture.folder.absolute()))
+                self.engine.tell("log_calls", folder=text_of(out.capture.folder.absolute()))
 
     def start(
         self, launcher: Launcher, host: Host, server: int, number: int, words: list[str]
@@ -113,20 +113,20 @@ class VirtualTime(Clock):
 
     def save(self) -> None:
         """Lets later runs continue from here."""
-        self.engine.tell("save", 0)
+        self.engine.tell("save")
 
     def set_paused(self, server: int, is_paused: bool) -> None:
         """A paused server gets no steps."""
-        self.engine.tell("pause", server, is_paused)
+        self.engine.tell("pause", host=server, is_paused=is_paused)
 
     def preempt(self, longest_ms: int, seed: int, holds_max: int | None = None) -> None:
         """From now on, holds the servers' threads between their system calls."""
         self.is_preempted, self.holds_max = True, holds_max
-        self.engine.tell("preempt", 0, longest_ms * 1000, seed, holds_max)
+        self.engine.tell("preempt", longest_us=longest_ms * 1000, seed=seed, holds_max=holds_max)
 
     def await_hold(self, server: int, is_awaited: bool) -> None:
         """Sets `is_hold_awaited` until one of the server's threads is held, unless none can be."""
-        self.is_hold_awaited = bool(self.engine.ask("await_hold", server, is_awaited))
+        self.is_hold_awaited = bool(self.engine.ask("await_hold", host=server, is_awaited=is_awaited))
 
     def now(self) -> float:
         return self.engine.now_us / SECOND_US
@@ -159,7 +159,9 @@ class VirtualTime(Clock):
         end_us = self.engine.now_us + max(round(min(seconds * SECOND_US, US_MAX)), int(seconds > 0))
         self._is_interrupted = False
         while True:
-            result = self.engine.ask("run", 0, end_us, None, self.watcher is not None, is_listening)
+            result = self.engine.ask(
+                "run", until_us=end_us, is_watching=self.watcher is not None, is_listening=is_listening
+            )
             failure, self._failure = self._failure, None
             if failure is not None:
                 raise failure
@@ -175,32 +177,34 @@ class VirtualTime(Clock):
             if real and (ready := select.select(real, [], [], 0)[0]):
                 return ready
 
-    def _take(self, server: int, name: str, value: Any) -> None:  # noqa: ANN401 - JSON
+    def _take(self, event: dict[str, Any]) -> None:
         assert self._out is not None
+        server, name, text = event["host"], event["event"], event.get("text", "")
         process = self._processes[server]
         if name in (OUT, ERR):
-            process.take_output(name, value.encode("latin-1"))
+            process.take_output(name, event["data"].encode("latin-1"))
         elif name == "activity" and self.watcher is not None:
-            self._is_interrupted |= self.watcher(Activity(server, *value))
+            activity = Activity(server, event["receivers"], event["shape"], event["is_using_disk"])
+            self._is_interrupted |= self.watcher(activity)
         elif name == "quorum_step":
-            self.quorum_step, self._is_interrupted = (server, value), True
+            self.quorum_step, self._is_interrupted = (server, event["steps"]), True
         elif name == "held":
             self.is_hold_awaited, self._is_interrupted = False, True
         elif name == report.POWER_LOSS:
-            self._out.event(name, server=server, has_taken=value[0], has_spared=value[1])
+            self._out.event(name, server=server, has_taken=event["has_taken"], has_spared=event["has_spared"])
         elif name == "exited":
-            process.exit_code = value
+            process.exit_code = event["code"]
         elif name == "ended":
             process.has_ended = True
         elif name == "refused":
-            self._out.problem(report.REFUSED_CALL, value, server)
+            self._out.problem(report.REFUSED_CALL, text, server)
         elif name in ("leak", "slowed", report.UNPREEMPTED):
-            self._out.event(name, server=server, text=value)
-            self._out.note(value, server)
+            self._out.event(name, server=server, text=text)
+            self._out.note(text, server)
         elif name == "ignored":
-            if value.startswith("calls breakpoint()"):
-                self._out.event(report.BREAKPOINT, server=server, text=value)
-            self._out.note(value, server)
+            if text.startswith("calls breakpoint()"):
+                self._out.event(report.BREAKPOINT, server=server, text=text)
+            self._out.note(text, server)
         elif name in ("flood", "failed"):
             process.has_ended |= name == "failed"
-            self._failure = self._failure or (Flood if name == "flood" else Unsupported)(server, value)
+            self._failure = self._failure or (Flood if name == "flood" else Unsupported)(server, text)

@@ -80,15 +80,15 @@ class Run(contextlib.ExitStack):
             self.engine = self.enter_context(
                 subprocess.Popen(["timeout", "300", *ovid, "engine"], env=variables, **pipes)
             )
-        self.ask("begin", 0, "", seed, 10**9)
+        self.ask("begin", key="", seed=seed, steps_max=10**9)
         for host in range(3):
-            self.ask("host", host, None)
+            self.ask("host", host=host)
         if commands:
-            self.ask("console", 0)
-            self.ask("load_agent", 0, None)
+            self.ask("console")
+            self.ask("load_agent", host=0)
 
-    def ask(self, *request):
-        self.engine.stdin.write(json.dumps([request]).encode() + b"\n")
+    def ask(self, request, **fields):
+        self.engine.stdin.write(json.dumps([{request: fields} if fields else request]).encode() + b"\n")
         self.engine.stdin.flush()
         reply = json.loads(self.engine.stdout.readline())
         self.events += reply["events"]
@@ -98,27 +98,28 @@ class Run(contextlib.ExitStack):
     def attach(self):
         if self.commands:
             self.gdb = start_gdb(["-ex", f"target remote 127.0.0.1:{self.port}"], self.commands, self.output)
-            assert self.ask("attach", 0, None, None, None) is None
+            assert self.ask("attach", host=0) is None
 
     def start(self, host, source, argument, mounts=()):
         """The program exists only in its host's view."""
         temporary = self.folder / str(host)
         temporary.mkdir(exist_ok=True)
         temporary.chmod(0o777)
+        mounts = [["/", "/", False], ["/app", str(built(source)), True], *mounts]
         program = {
             "words": ["/app/start", argument],
             "folder": str(built(source)),
-            "mounts": [["/", "/", False], ["/app", str(built(source)), True], *mounts],
+            "mounts": [dict(zip(("shown", "real", "is_writable"), mount)) for mount in mounts],
             "temporary": str(temporary),
             "environment": [["PATH", "/usr/bin:/bin"]],
             "power_loss": False,
         }
-        error = self.ask("start", host, program)
+        error = self.ask("start", host=host, program=program)
         assert error is None, error
 
     def until(self, seconds):
         while self.now_us < int(seconds * 1e6):
-            self.ask("run", 0, int(seconds * 1e6), None, False, False)
+            self.ask("run", until_us=int(seconds * 1e6), is_watching=False, is_listening=False)
 
     def finish(self):
         self.engine.stdin.close()
@@ -133,18 +134,18 @@ class Run(contextlib.ExitStack):
 
 def election(run, attach_at=0.0, holds=False):
     if holds:
-        run.ask("preempt", 0, 20_000, 1, None)
+        run.ask("preempt", longest_us=20_000, seed=1)
     for host in range(3):
         run.start(host, "election.c", str(host))
     run.until(attach_at)
     run.attach()
     run.until(1.5)
     if holds:
-        run.events.append(run.ask("last_hold", 0))
+        run.events.append(run.ask("last_hold"))
 
 
 def alone(run, case="", source="cases.c"):
-    run.ask("preempt", 0, 20_000, 1, None)
+    run.ask("preempt", longest_us=20_000, seed=1)
     run.attach()
     run.start(0, source, case)
     run.until(2)
@@ -167,7 +168,11 @@ class WithGdb(unittest.TestCase):
         return text
 
     def printed(self, word):
-        return [it[1] for it in self.events if it and it[2] == "out" and it[3].startswith(word)]
+        return [
+            it["host"]
+            for it in self.events
+            if it and it.get("event") == "out" and it["data"].startswith(word)
+        ]
 
 
 class ForwardTest(WithGdb):
@@ -238,7 +243,7 @@ class ForwardTest(WithGdb):
     def test_breakpoints_outlast_a_restart(self):
         def scenario(run):
             election(run)
-            run.ask("kill", 0)
+            run.ask("kill", host=0)
             run.start(0, "election.c", "0")
             run.until(2)
 
@@ -249,12 +254,12 @@ class ForwardTest(WithGdb):
     def test_ctrl_c_stops_a_server_that_gets_no_steps(self):
         def scenario(run):
             election(run)
-            run.ask("pause", 0, True)
+            run.ask("pause", host=0, is_paused=True)
             if run.gdb:
                 run.gdb.send_signal(signal.SIGINT)
                 while run.gdb.poll() is None:
-                    run.ask("run", 0, run.now_us, None, False, False)
-            run.ask("pause", 0, False)
+                    run.ask("run", until_us=run.now_us, is_watching=False, is_listening=False)
+            run.ask("pause", host=0, is_paused=False)
             run.until(2)
 
         self.assertIn("SIGINT", self.debug("continue; print term", [1], scenario))
@@ -387,7 +392,7 @@ class PlatformTest(WithGdb):
             alone,
             source=source,
         )
-        self.assertIn(["exited", 0], [it[2:] for it in self.events])
+        self.assertIn(("exited", 0), [(it.get("event"), it.get("code")) for it in self.events])
 
     def test_cpp(self):
         self.check_rounds("rounds.cc", 8)

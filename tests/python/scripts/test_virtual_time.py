@@ -302,7 +302,6 @@ class PowerLoss(InVirtualTime):
         self.assertEqual(extremes((0, 4, False, False), (1, 4, True, True), (0, 6, True, True)), [])
         self.assertEqual(extremes((0, 4, True, False)), ["none"])
         self.assertEqual(extremes((0, 4, False, True), (0, 5, False, False)), ["all"])
-        self.assertEqual(extremes(), ["all", "none"])
 
     def test_a_lone_write_survives_a_crash_during_its_sync_unless_the_server_has_sent_something(self):
         def outcomes(*lines):
@@ -408,6 +407,22 @@ class Grader(InVirtualTime):
         )
         self.assertIn("test not run", done.stdout)
         self.assertIn("virtual time is unavailable (the program ovid is too old", done.stdout)
+
+    def test_an_ovid_of_another_version_is_refused_in_place_of_real_time(self):
+        program = self.folder / "other-ovid"
+        for engine, version in (
+            ("exit 1", "an earlier one"),
+            ("""read line; echo '{"result": "9.0.0"}'; read line""", "9.0.0"),
+        ):
+            program.write_text(f'#!/bin/sh\n[ "$1" = --version ] && echo ovid 0 && exit\n{engine}\n')
+            program.chmod(0o755)
+            done = self.grade_steps(
+                "0 show 1 -> 1", DEFAULT_CLOCK, env={**os.environ, "OVID_BIN": str(program)}
+            )
+            self.assertEqual((done.returncode, done.stdout), (2, ""))
+            self.assertRegex(
+                done.stderr, f"not the version that belongs to this master .*, but {version}. Grade with"
+            )
 
     def test_options_that_contradict_each_other(self):
         for words in (["--seed", 2], ["--power-loss"], ["--search", 9], ["--virtual-time"]):

@@ -14,6 +14,7 @@
 
 mod call_log;
 mod console;
+mod debug_client;
 mod debugger;
 mod engine;
 mod journal;
@@ -23,7 +24,6 @@ mod network;
 mod numbers;
 pub mod quorum;
 mod record;
-mod relay;
 pub mod remote;
 mod shape;
 

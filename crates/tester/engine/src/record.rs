@@ -1,4 +1,4 @@
-//! The raw events of a run, as JSON lines that `ovid_trace::capture` and the master convert into a trace.
+//! The raw events of a run, as JSON lines that `ovid_trace::capture` converts into a trace.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};

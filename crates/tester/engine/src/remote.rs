@@ -1,30 +1,25 @@
 //! Lets the labs' master drive an engine from its own process; `master/ovid_master/virtual_time/` is the
 //! other side.
 //!
-//! Each line of the input is a JSON array of requests. A request is an array of a name, a host and arguments;
-//! [`Server::answer`] and the module [`requests`] list them. The reply is one line with the `result` of the
-//! last request, the `now_us` and the `hash` of the run, and the `events` since the last reply. Byte strings
-//! and paths are Latin-1.
+//! Each line of the input is a JSON array of [`Request`]s, and gets one line with a [`Reply`].
 //!
 //! One process can serve several masters in turn. Each makes all its requests as if it were the first, and a
 //! [`Journal`] skips those that it has in common with an earlier one.
 
 mod debugging;
 mod latin1;
+mod messages;
 mod quorum;
 mod requests;
 mod shelf;
-mod stops;
 
 use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, BufRead, Write};
 use std::rc::Rc;
 
-use serde_json::{Value, json};
-
-use self::latin1::path_of;
-use self::requests::{Answer, Master, State};
+use self::messages::{Reply, Request};
+use self::requests::{Master, State};
 pub use self::shelf::Shelf;
 use crate::{CallLog, Engine, Journal, Record, Settings};
 
@@ -36,7 +31,7 @@ struct Server {
     /// It depends on the length of the script, so it must not keep two runs from sharing their start.
     steps_max: Rc<Cell<u64>>,
     /// What has happened since the last reply.
-    reply: Answer,
+    reply: Reply,
 }
 
 struct Run {
@@ -49,14 +44,16 @@ struct Run {
 /// Serves requests until they end, and then kills the programs. Without a shelf, runs share nothing.
 pub fn serve(shelf: Option<Shelf>, requests: impl BufRead, mut replies: impl Write) -> io::Result<()> {
     let mut server =
-        Server { shelf, run: None, files: Vec::new(), steps_max: Rc::default(), reply: Answer::default() };
+        Server { shelf, run: None, files: Vec::new(), steps_max: Rc::default(), reply: Reply::default() };
     for line in requests.lines() {
-        for request in serde_json::from_str::<Vec<Vec<Value>>>(&line?)? {
+        for request in serde_json::from_str::<Vec<Request>>(&line?)? {
             server.answer(request)?;
         }
-        let Answer { result, now_us, hash, events, .. } = &mut server.reply;
-        let reply = json!({"result": result.take(), "now_us": now_us, "hash": hash, "events": std::mem::take(events)});
-        replies.write_all(format!("{reply}\n").as_bytes())?;
+        let mut reply = serde_json::to_vec(&server.reply)?;
+        reply.push(b'\n');
+        replies.write_all(&reply)?;
+        server.reply.result.take();
+        server.reply.events.clear();
     }
     // Leave the files for the grader's size check. The master or the grader deletes their folders.
     std::mem::forget(server.run.map(|run| run.journal.end()));
@@ -64,13 +61,11 @@ pub fn serve(shelf: Option<Shelf>, requests: impl BufRead, mut replies: impl Wri
 }
 
 impl Server {
-    fn answer(&mut self, request: Vec<Value>) -> io::Result<()> {
-        let name = request.first().and_then(Value::as_str).unwrap_or_default().to_owned();
-        let invalid = || io::Error::other(format!("the master sent an invalid request: {name:?}"));
-        match (&*name, request.get(2..).ok_or_else(invalid)?, &mut self.run) {
-            // Runs with the same key are likely to start in the same way.
-            ("begin", [Value::String(key), seed, steps], None) => {
-                let (seed, steps_max) = seed.as_u64().zip(steps.as_u64()).ok_or_else(invalid)?;
+    fn answer(&mut self, request: Request) -> io::Result<()> {
+        let invalid = || io::Error::other("the master sent a request that does not fit the state of the run");
+        match (request, &mut self.run) {
+            (Request::Version, _) => self.reply.result = env!("CARGO_PKG_VERSION").into(),
+            (Request::Begin { key, seed, steps_max }, None) => {
                 self.files.clear();
                 let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max });
                 let journal = match &mut self.shelf {
@@ -80,12 +75,12 @@ impl Server {
                 self.steps_max.set(steps_max);
                 self.run = Some(Run { journal, state: State::default(), record: None });
             }
-            ("record", [path], Some(run)) => {
-                run.record = Some(File::options().append(true).open(path_of(path).ok_or_else(invalid)?)?);
+            (Request::Record { path }, Some(run)) => {
+                run.record = Some(File::options().append(true).open(path.path())?);
                 run.journal.call((), |engine| engine.network().set_record(Record::in_memory()));
             }
-            ("log_calls", [folder], Some(run)) => {
-                let folder = path_of(folder).ok_or_else(invalid)?;
+            (Request::LogCalls { folder }, Some(run)) => {
+                let folder = folder.path();
                 // The log would lack whatever the journal skips.
                 run.journal.leave().map_err(io::Error::other)?;
                 run.journal.try_call((), move |engine| {
@@ -94,20 +89,17 @@ impl Server {
                     log.map(|log| engine.log_calls(log))
                 })?;
             }
-            // The master of 0.4.0 names the folders that a host can change. Its real files stay as they are.
-            ("folder", [_], Some(_)) => {}
-            // Later runs are likely to differ from here on.
-            ("save", [], Some(run)) => {
+            (Request::Save, Some(run)) => {
                 if let Err(error) = run.journal.save() {
                     log::debug!("engine: cannot save the run why={error}");
                 }
             }
-            ("end", [], Some(run)) => {
+            (Request::End, Some(run)) => {
                 self.files = run.journal.end();
                 self.run = None;
             }
-            (_, _, Some(run)) => {
-                if name == "console" || name == "stop_at" {
+            (request, Some(run)) => {
+                if matches!(request, Request::Console | Request::StopAt { .. }) {
                     // What a person does cannot be repeated, and a snapshot has no stop.
                     run.journal.leave().map_err(io::Error::other)?;
                 }
@@ -122,9 +114,9 @@ impl Server {
                 };
                 run.journal.count_output(answer.bytes);
                 run.record.iter().try_for_each(|mut file| file.write_all(&answer.record))?;
-                run.state = std::mem::take(&mut answer.state);
-                answer.events.splice(0..0, std::mem::take(&mut self.reply.events));
-                self.reply = answer;
+                run.state = answer.state;
+                answer.reply.events.splice(0..0, std::mem::take(&mut self.reply.events));
+                self.reply = answer.reply;
             }
             _ => return Err(invalid()),
         }

@@ -22,15 +22,20 @@ fn later_runs_skip_a_common_start_and_do_not_see_each_others_files() {
     let script = "echo >>$0/starts; while echo x >>/own/ticks; do sleep 1; wc -l </own/ticks; done";
     let program = json!({
         "words": ["/bin/sh", "-c", script, outside], "folder": own, "environment": [["PATH", "/usr/bin:/bin"]],
-        "mounts": [["/", "/", false], ["/own", own, true], [outside, outside, true]],
+        "mounts": [
+            {"shown": "/", "real": "/", "is_writable": false},
+            {"shown": "/own", "real": own, "is_writable": true},
+            {"shown": outside, "real": outside, "is_writable": true},
+        ],
         "temporary": folder, "power_loss": false,
     });
     let run = |key: &str, seconds: u64| {
-        let until = |us: u64| vec![json!(["run", 0, us, null, false, false]); 20];
+        let until =
+            |us: u64| vec![json!({"run": {"until_us": us, "is_watching": false, "is_listening": false}}); 20];
         let begin =
-            [json!(["begin", 0, key, 1, 100_000]), json!(["folder", 0, own]), json!(["host", 0, null])];
-        let start = [json!(["start", 0, program])];
-        let (save, end) = ([json!(["save", 0])], [json!(["end", 0])]);
+            [json!({"begin": {"key": key, "seed": 1, "steps_max": 100_000}}), json!({"host": {"host": 0}})];
+        let start = [json!({"start": {"host": 0, "program": program}})];
+        let (save, end) = ([json!("save")], [json!("end")]);
         let all = [&begin[..], &start, &until(1_500_000), &save, &until(seconds * 1_000_000), &end];
         format!("{}\n", Value::from(all.concat()))
     };

@@ -12,8 +12,8 @@ use ovid_stepper::{Program, Stepper};
 use super::Engine;
 use super::gdb::Offer;
 use crate::Console;
+use crate::debug_client::{DebugClient, Person, SharedClient};
 use crate::debugger::{Attach, DEBUG_PORT, Debugger};
-use crate::relay::{Person, Relay, SharedRelay};
 
 /// What debugging has done to a run.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +38,7 @@ pub(super) struct Debuggers {
 struct Target {
     host: u32,
     debugger: Option<Debugger>,
-    relay: Rc<SharedRelay>,
+    client: Rc<SharedClient>,
     gdb: Offer,
 }
 
@@ -73,8 +73,8 @@ impl Engine {
     /// Prepares one host for [`Engine::attach`], before its first start. An agent changes the run, but in the
     /// same way whether or not a person attaches.
     pub fn load_agent(&mut self, host: u32, debugger: Option<Debugger>) {
-        let relay = Rc::new(SharedRelay(RefCell::new(Relay::new(self.interface_for_master(host)))));
-        self.debuggers.target = Some(Target { host, debugger, relay, gdb: Offer::new(debugger) });
+        let client = Rc::new(SharedClient(RefCell::new(DebugClient::new(self.interface_for_master(host)))));
+        self.debuggers.target = Some(Target { host, debugger, client, gdb: Offer::new(debugger) });
     }
 
     /// Waits for a debugger, and says on the console how to connect one. If the host does not run, the wait
@@ -83,7 +83,7 @@ impl Engine {
         let console = self.console().ok_or("a debugger needs a terminal")?.clone();
         let target = self.debuggers.target.as_mut().filter(|target| target.host == host);
         let target = target.ok_or("the server was not prepared for a debugger before it started")?;
-        if let Some(why) = &target.relay.0.borrow().failure {
+        if let Some(why) = &target.client.0.borrow().failure {
             return Err(why.clone());
         }
         let process = self.running.get(&host);
@@ -93,14 +93,14 @@ impl Engine {
             return if process.is_some_and(|it| it.steps > 0) { Err(why.to_owned()) } else { Ok(()) };
         }
         let listener = console.listen(attach.port.unwrap_or(DEBUG_PORT))?;
-        let relay = Rc::clone(&target.relay);
+        let client = Rc::clone(&target.client);
         if let Err(error) =
-            target.gdb.listen(&listener, console.clone(), move || relay.0.borrow().name.clone())
+            target.gdb.listen(&listener, console.clone(), move || client.0.borrow().name.clone())
             && target.debugger == Some(Debugger::Gdb)
         {
             return Err(error.to_string());
         }
-        target.relay.0.borrow_mut().person = Some(Person::new(console, listener, attach));
+        target.client.0.borrow_mut().person = Some(Person::new(console, listener, attach));
         self.serve_gdb();
         if has_agent {
             self.serve_client(host);
@@ -113,12 +113,12 @@ impl Engine {
         let Some(target) = &self.debuggers.target else {
             return Debugging { was_used: has_prompted, ..Debugging::default() };
         };
-        let relay = target.relay.0.borrow();
-        let agent = relay.agent.map(|it| if it == Agent::Jdwp { Debugger::Jdb } else { Debugger::Debugpy });
+        let client = target.client.0.borrow();
+        let agent = client.agent.map(|it| if it == Agent::Jdwp { Debugger::Jdb } else { Debugger::Debugpy });
         Debugging {
             agent,
-            was_used: has_prompted || relay.was_used || target.gdb.was_used(),
-            failure: relay.failure.clone(),
+            was_used: has_prompted || client.was_used || target.gdb.was_used(),
+            failure: client.failure.clone(),
         }
     }
 
@@ -130,7 +130,7 @@ impl Engine {
         }
         if target.gdb.was_used() {
             // This closes the port.
-            target.relay.0.borrow_mut().person = None;
+            target.client.0.borrow_mut().person = None;
         }
     }
 
@@ -147,13 +147,13 @@ impl Engine {
     /// Gives a copy of this run its own connection to the agent.
     pub(super) fn copy_debuggers_to(&self, copy: &mut Self) {
         copy.debuggers.hosts = self.debuggers.hosts.clone();
-        let Some(&Target { host, debugger, ref relay, .. }) = self.debuggers.target.as_ref() else { return };
-        let relay =
-            Rc::new(SharedRelay(RefCell::new(relay.0.borrow().duplicate(copy.interface_for_master(host)))));
+        let Some(&Target { host, debugger, ref client, .. }) = self.debuggers.target.as_ref() else { return };
+        let client =
+            Rc::new(SharedClient(RefCell::new(client.0.borrow().duplicate(copy.interface_for_master(host)))));
         if let Some(stepper) = copy.stepper(host) {
-            stepper.set_client(relay.clone());
+            stepper.set_client(client.clone());
         }
-        copy.debuggers.target = Some(Target { host, debugger, relay, gdb: Offer::new(debugger) });
+        copy.debuggers.target = Some(Target { host, debugger, client, gdb: Offer::new(debugger) });
     }
 
     /// Gives the agent a step that leaves no trace in the schedule.
@@ -181,8 +181,8 @@ impl Debuggers {
             None => format!("n{host}"),
         };
         if let Some(target) = self.target_at(host) {
-            target.relay.0.borrow_mut().name.clone_from(&name);
-            stepper.set_client(target.relay.clone());
+            target.client.0.borrow_mut().name.clone_from(&name);
+            stepper.set_client(target.client.clone());
             stepper.load_agent(match target.debugger {
                 None => &[Agent::Debugpy, Agent::Jdwp],
                 Some(Debugger::Gdb) => &[],
@@ -198,7 +198,7 @@ impl Debuggers {
     /// Call this when a host's program has ended.
     pub(super) fn release(&self, host: u32) {
         if let Some(target) = self.target_at(host) {
-            target.relay.0.borrow_mut().disconnect();
+            target.client.0.borrow_mut().disconnect();
         }
     }
 

@@ -4,7 +4,6 @@
 mod dumps;
 
 use std::io;
-use std::time::Duration;
 
 use ovid_stepper::{Backtrace, ProcessStacks, Runtime, StackScope};
 
@@ -33,28 +32,6 @@ impl Engine {
             }));
         }
         all
-    }
-
-    /// Makes a program print its stacks, which it may not survive. No other program runs meanwhile, and the
-    /// clock stays where it is. Only the master of 0.4.0 asks for this.
-    pub(crate) fn print_stacks(&mut self, host: u32) {
-        let now = self.now;
-        if let Some(stepper) = self.stepper(host) {
-            stepper.request_stacks();
-        }
-        let mut due = Some(now);
-        for _ in 0..STACKS_STEPS {
-            let Some(at) = due.filter(|&at| at <= now + STACKS_TIME && self.running.contains_key(&host))
-            else {
-                break;
-            };
-            self.now = self.now.max(at);
-            self.step(host);
-            due = self.running.get(&host).and_then(|process| process.due);
-        }
-        let events = std::mem::take(&mut self.events).into_iter();
-        self.events = events.map(|((_, number), event)| ((now, number), event)).collect();
-        self.now = now;
     }
 
     /// A copy of the run, in which no further thread is held.
@@ -106,6 +83,3 @@ pub(super) fn grouped<'a>(stacks: impl Iterator<Item = &'a Backtrace>) -> Vec<(S
 pub(super) fn brief(frame: &ovid_stepper::Frame) -> String {
     format!("{} in {}", frame.place.rsplit('/').next().unwrap_or_default(), frame.function)
 }
-
-const STACKS_STEPS: u32 = 100;
-const STACKS_TIME: Duration = Duration::from_millis(20);

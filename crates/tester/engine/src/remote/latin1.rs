@@ -1,23 +1,36 @@
 //! Byte strings and paths as JSON strings, with one character for each byte.
 
+use std::char::TryFromCharError;
 use std::path::PathBuf;
 
-use serde_json::Value;
+use serde::Deserialize;
 
-pub(super) fn bytes_of(text: &Value) -> Option<Vec<u8>> {
-    let text = text.as_str()?;
-    if text.is_ascii() { Some(text.into()) } else { text.chars().map(|it| it.try_into().ok()).collect() }
+/// Bytes that the master has sent.
+#[derive(Clone, Hash, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Latin1(pub(super) Vec<u8>);
+
+impl TryFrom<String> for Latin1 {
+    type Error = TryFromCharError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        if text.is_ascii() {
+            return Ok(Self(text.into()));
+        }
+        text.chars().map(u8::try_from).collect::<Result<_, _>>().map(Self)
+    }
 }
 
-pub(super) fn text_of(bytes: &[u8]) -> Value {
+impl Latin1 {
+    pub(super) fn path(&self) -> PathBuf {
+        #[cfg(unix)]
+        return <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&self.0).into();
+        #[cfg(not(unix))]
+        return text_of(&self.0).into();
+    }
+}
+
+pub(super) fn text_of(bytes: &[u8]) -> String {
     let ascii = str::from_utf8(bytes).ok().filter(|text| text.is_ascii());
-    ascii.map_or_else(|| bytes.iter().copied().map(char::from).collect::<String>().into(), Value::from)
-}
-
-pub(super) fn path_of(text: &Value) -> Option<PathBuf> {
-    #[cfg(unix)]
-    return bytes_of(text)
-        .map(|bytes| <std::ffi::OsString as std::os::unix::ffi::OsStringExt>::from_vec(bytes).into());
-    #[cfg(not(unix))]
-    return text.as_str().map(Into::into);
+    ascii.map_or_else(|| bytes.iter().copied().map(char::from).collect(), str::to_owned)
 }

@@ -3,7 +3,7 @@
 use ovid_agent::sorted::SortedMap;
 use serde_json::{Value, json};
 
-use crate::quorum::{Move, Permissions, Schedule, Step};
+use crate::quorum::{Move, Schedule, Step};
 
 #[derive(Clone)]
 pub(super) struct Quorum {
@@ -13,12 +13,8 @@ pub(super) struct Quorum {
 }
 
 impl Quorum {
-    /// `None` if the request is malformed.
-    pub(super) fn new(arguments: &[Value]) -> Option<Self> {
-        let (seed, rounds, servers, resets, restarts): (_, _, Vec<u32>, _, _) =
-            serde_json::from_value(arguments.into()).ok()?;
-        let schedule = |servers| Schedule::new(seed, servers, rounds, Permissions::new(resets, restarts));
-        (servers.len() >= 3).then(|| Self { schedule: schedule(servers), steps: SortedMap::new() })
+    pub(super) fn new(schedule: Schedule) -> Self {
+        Self { schedule, steps: SortedMap::new() }
     }
 
     /// `answered` is the server whose answer has ended the last wait.

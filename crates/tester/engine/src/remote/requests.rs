@@ -1,7 +1,6 @@
 //! The master's requests that concern the run itself.
 
 use std::cell::Cell;
-use std::ffi::OsString;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -10,9 +9,11 @@ use ovid_agent::time::Time;
 use ovid_stepper::net::{self, Errno, Network as _, SocketId};
 use serde_json::{Value, json};
 
-use super::latin1::{bytes_of, path_of, text_of};
+use super::latin1::{Latin1, text_of};
+use super::messages::{HostEvent, Launch, Link, Reply, Request, What};
 use super::quorum::Quorum;
 use crate::links::{Cut, Faults};
+use crate::quorum::{Permissions, Schedule};
 use crate::{Engine, Error, Event, Host, Mount, Notice, PowerLoss, Preemption, Program, Record, Stream};
 
 /// What lasts from one request to the next, outside the engine.
@@ -24,13 +25,10 @@ pub(super) struct State {
     quorum: Option<Rc<Quorum>>,
 }
 
-/// Everything that comes of one request.
+/// The effects of one request, which the journal keeps.
 #[derive(Clone, Default)]
 pub(super) struct Answer {
-    pub(super) result: Value,
-    pub(super) now_us: u64,
-    pub(super) hash: String,
-    pub(super) events: Vec<Value>,
+    pub(super) reply: Reply,
     pub(super) record: Vec<u8>,
     pub(super) state: State,
     /// Roughly the memory that it takes.
@@ -42,7 +40,7 @@ pub(super) struct Master<'a> {
     engine: &'a mut Engine,
     connections: SortedMap<u64, (u32, bool)>,
     quorum: Option<Rc<Quorum>>,
-    events: Vec<Value>,
+    events: Vec<HostEvent>,
     bytes: usize,
     /// Where the wall clock has ended this request before. A repetition must end there too.
     advances: &'a Cell<Option<u64>>,
@@ -57,123 +55,102 @@ impl<'a> Master<'a> {
         Self { engine, connections, quorum, events: Vec::new(), bytes: ANSWER_BYTES, advances }
     }
 
-    /// `None` if the request is malformed.
-    pub(super) fn answer(mut self, request: &[Value]) -> Option<Answer> {
+    /// `None` if the request is invalid.
+    pub(super) fn answer(mut self, request: &Request) -> Option<Answer> {
         let result = self.carry_out(request)?;
         self.collect_events();
         let Self { engine, connections, quorum, events, bytes, .. } = self;
         let record = engine.network().record().map(Record::take).unwrap_or_default();
-        let texts = request.iter().chain([&result]).filter_map(Value::as_str).map(str::len);
-        let bytes = bytes + record.len() + texts.sum::<usize>();
-        let (now_us, hash) = (micros(engine.now()), engine.fingerprint());
-        Some(Answer { result, now_us, hash, events, record, state: State { connections, quorum }, bytes })
+        let bytes = bytes + record.len() + result.as_str().map_or(0, str::len);
+        let reply = Reply { result, now_us: micros(engine.now()), hash: engine.fingerprint(), events };
+        Some(Answer { reply, record, state: State { connections, quorum }, bytes })
     }
 
-    fn carry_out(&mut self, request: &[Value]) -> Option<Value> {
-        let [name, host, arguments @ ..] = request else { return None };
-        let (host, engine) = (u32::try_from(host.as_u64()?).ok()?, &mut *self.engine);
-        match (name.as_str()?, arguments) {
-            ("rate", [per_second]) => engine.network().allowance().per_second = per_second.as_f64(),
-            (name @ ("console" | "load_agent" | "attach" | "debugging"), _) => {
-                return super::debugging::answer(engine, name, host, arguments);
-            }
-            ("command", []) => engine.network().allowance().commands += 1,
-            ("host", [private_port]) => {
+    fn carry_out(&mut self, request: &Request) -> Option<Value> {
+        let engine = &mut *self.engine;
+        match *request {
+            Request::Host { host, private_port } => {
                 engine.network().add_host(host, None);
-                private_port
-                    .as_u64()
-                    .and_then(|port| port.try_into().ok())
-                    .inspect(|&port| engine.network().hide_port(host, port));
-            }
-            ("start", [program]) => {
-                self.lose_power(host);
-                return Some(match self.engine.start(host, program_of(program)?) {
-                    Ok(()) => Value::Null,
-                    Err(Error::Unavailable(why)) => json!(["unavailable", why]),
-                    Err(error @ Error::Start(_)) => json!(["unstartable", error.to_string()]),
-                    Err(error) => json!(["failed", error.to_string()]),
-                });
-            }
-            ("kill", []) => self.lose_power(host),
-            ("pause", [is_paused]) => engine.set_paused(host, is_paused.as_bool()?),
-            ("killed", []) => engine.network().interrupt_writes(host),
-            ("died", []) => engine.network().lose_held_data(host),
-            ("links", [links]) => {
-                let links: SortedMap<_, _> = links.as_array()?.iter().map(link_of).collect::<Option<_>>()?;
-                engine.network().change_links(links.keys().copied(), |ends, faults| *faults = links[&ends]);
-            }
-            (name @ ("reset" | "park" | "unpark"), [links]) => {
-                let links: Vec<(u32, u32)> = serde_json::from_value(links.clone()).ok()?;
-                match name {
-                    "park" => engine.network().park(links),
-                    "unpark" => engine.network().unpark(links),
-                    _ => engine.network().reset(|ends| links.contains(&ends)),
+                if let Some(port) = private_port {
+                    engine.network().hide_port(host, port);
                 }
             }
-            ("quorum", _) => self.quorum = Some(Rc::new(Quorum::new(arguments)?)),
-            ("quorum_moves", [answered]) => {
-                let answered = serde_json::from_value(answered.clone()).ok()?;
-                return Some(Rc::make_mut(self.quorum.as_mut()?).next_moves(answered).into());
-            }
-            ("quorum_end", []) => self.quorum = None,
-            ("scan", []) => return Some(engine.network().has_open_ports(host).into()),
-            ("traffic", []) => return Some(json!(engine.network().traffic())),
-            ("preempt", [longest_us, seed, count_max]) => {
-                let longest = Duration::from_micros(longest_us.as_u64()?);
-                let preemption =
-                    Preemption::new(seed.as_u64()?, longest, count_max.as_u64().unwrap_or(u64::MAX));
+            Request::Start { host, ref program } => return Some(self.start(host, program_of(program)?)),
+            Request::Kill { host } => self.lose_power(host),
+            Request::Pause { host, is_paused } => engine.set_paused(host, is_paused),
+            Request::Preempt { longest_us, seed, holds_max } => {
+                let longest = Duration::from_micros(longest_us);
+                let preemption = Preemption::new(seed, longest, holds_max.unwrap_or(u64::MAX));
                 engine.set_preemption(0..u32::MAX, (!longest.is_zero()).then_some(preemption));
             }
-            ("await_hold", [is_awaited]) => {
-                return Some(engine.await_hold(host, is_awaited.as_bool()?).into());
+            Request::AwaitHold { host, is_awaited } => {
+                return Some(engine.await_hold(host, is_awaited).into());
             }
-            (name @ ("stop_at" | "stop_at_end" | "look" | "cores" | "stacks"), _) => {
-                return super::stops::answer(engine, name, host, arguments);
+            Request::Run { until_us, is_watching, is_listening } => {
+                engine.set_watching(is_watching);
+                return Some(self.run(Time::from_nanos(until_us.saturating_mul(1000)), is_listening));
             }
-            ("run", [until_us, stop_us, is_watching, is_listening]) => {
-                engine.set_watching(is_watching.as_bool()?);
-                let time = |value: &Value| value.as_u64().map(|us| Time::from_nanos(us.saturating_mul(1000)));
-                return Some(self.run(time(until_us)?, time(stop_us), is_listening.as_bool()?));
+            Request::Connect { host, port } => return Some(self.connect(host, port)),
+            Request::Send { connection, ref data } => return self.send(connection, &data.0),
+            Request::Receive { connection, capacity } => {
+                let (host, _) = self.connections.get(&connection)?;
+                let received =
+                    engine.interface_for_master(*host).receive(SocketId(connection), capacity, false);
+                return Some(received.map_or_else(negative, |(bytes, _)| text_of(&bytes).into()));
             }
-            ("connect", [port]) => return Some(self.connect(host, port.as_u64()?.try_into().ok()?)),
-            (name, [number, arguments @ ..]) => return self.transfer(name, number.as_u64()?, arguments),
-            (name, []) => return self.inspect(name, host),
+            Request::Close { connection } => {
+                let (host, _) = self.connections.remove(&connection)?;
+                engine.interface_for_master(host).close(SocketId(connection));
+            }
+            Request::Rate { ref per_second } => engine.network().allowance().per_second = per_second.as_f64(),
+            Request::Command => engine.network().allowance().commands += 1,
+            Request::Links { ref links } => {
+                let links: SortedMap<_, _> =
+                    links.iter().map(|link| ((link.sender, link.receiver), faults_of(link))).collect();
+                engine.network().change_links(links.keys().copied(), |ends, faults| *faults = links[&ends]);
+            }
+            Request::Reset { ref links } => engine.network().reset(|ends| links.contains(&ends)),
+            Request::Park { ref links } => engine.network().park(links.clone()),
+            Request::Unpark { ref links } => engine.network().unpark(links.clone()),
+            Request::Killed { host } => engine.network().interrupt_writes(host),
+            Request::Died { host } => engine.network().lose_held_data(host),
+            Request::Quorum { seed, rounds, ref servers, may_reset, may_restart } if servers.len() >= 3 => {
+                let permissions = Permissions::new(may_reset, may_restart);
+                let schedule = Schedule::new(seed, servers.clone(), rounds, permissions);
+                self.quorum = Some(Rc::new(Quorum::new(schedule)));
+            }
+            Request::QuorumMoves { answered } => {
+                return Some(Rc::make_mut(self.quorum.as_mut()?).next_moves(answered).into());
+            }
+            Request::QuorumEnd => self.quorum = None,
+            _ => return inspect(engine, request),
         }
         Some(Value::Null)
     }
 
-    /// Tells the master whether the loss has taken anything, and whether it has spared anything.
+    fn start(&mut self, host: u32, program: Program) -> Value {
+        self.lose_power(host);
+        let (kind, text) = match self.engine.start(host, program) {
+            Ok(()) => return Value::Null,
+            Err(Error::Unavailable(why)) => ("unavailable", why),
+            Err(error @ Error::Start(_)) => ("unstartable", error.to_string()),
+            Err(error) => ("failed", error.to_string()),
+        };
+        json!({"kind": kind, "text": text})
+    }
+
     fn lose_power(&mut self, host: u32) {
         let has_taken = !self.engine.lose_power(host).is_empty();
         if let Some(has_spared) = self.engine.files_of(host).and_then(|files| files.has_spared()) {
-            let value = [has_taken, has_spared];
-            self.events.push(json!([micros(self.engine.now()), host, "power_loss", value]));
+            self.report(self.engine.now(), host, What::PowerLoss { has_taken, has_spared });
         }
     }
 
-    /// Answers a question about the programs.
-    fn inspect(&mut self, name: &str, host: u32) -> Option<Value> {
-        let engine = &mut *self.engine;
-        Some(match name {
-            "waits" => engine.stepper(host).map(|it| it.waits()).unwrap_or_default().into(),
-            "failed_calls" => engine.failed_calls(host).into(),
-            "last_hold" => {
-                json!(engine.holds().pop().map(|(host, it)| (
-                    host,
-                    it.number,
-                    it.during_ns.start / 1000,
-                    it.text
-                )))
-            }
-            "deadlocks" => engine.deadlocks().map_or_else(|error| error.to_string().into(), |it| json!(it)),
-            _ => return None,
-        })
+    fn report(&mut self, at: Time, host: u32, what: What) {
+        self.events.push(HostEvent { at_us: micros(at), host, what });
     }
 
-    /// Runs until the time `until`, or until the master has something to do. The result is `"stopped"` if
-    /// the run is at its stop, and otherwise the connections that are ready, if the master is listening.
-    /// Only the master of 0.4.0 gives its `stop` here.
-    fn run(&mut self, until: Time, stop: Option<Time>, is_listening: bool) -> Value {
+    fn run(&mut self, until: Time, is_listening: bool) -> Value {
         #[expect(
             clippy::disallowed_methods,
             reason = "the master must get to see a signal, and then goes on"
@@ -203,10 +180,6 @@ impl<'a> Master<'a> {
             if output_bytes > OUTPUT_BYTES_MAX || is_late {
                 self.advances.set(Some(advances));
                 return json!([]);
-            } else if stop
-                .is_some_and(|stop| self.engine.next_due().map_or(until, |due| due.min(until)) > stop)
-            {
-                return "stopped".into();
             } else if !self.engine.advance(until) && !self.engine.is_stopped() {
                 return json!([]);
             }
@@ -224,7 +197,7 @@ impl<'a> Master<'a> {
             {
                 let steps = Rc::make_mut(quorum).observe(host, messages.len(), *shape, disk_use.is_some());
                 if let Some(steps) = steps {
-                    self.events.push(json!([micros(at), host, "quorum_step", steps]));
+                    self.report(at, host, What::QuorumStep { steps });
                     weight = usize::MAX;
                 }
                 continue;
@@ -236,11 +209,10 @@ impl<'a> Master<'a> {
             } else {
                 usize::MAX
             });
-            let (name, value) = match event {
-                Event::Output(stream, bytes) => {
-                    (if stream == Stream::Out { "out" } else { "err" }, text_of(&bytes))
-                }
-                Event::Exited(status) => ("exited", ovid_stepper::exit_code(status).into()),
+            let what = match event {
+                Event::Output(Stream::Out, bytes) => What::Out { data: text_of(&bytes) },
+                Event::Output(_, bytes) => What::Err { data: text_of(&bytes) },
+                Event::Exited(status) => What::Exited { code: ovid_stepper::exit_code(status) },
                 Event::Report(..)
                 | Event::SyncFailed
                 | Event::CommandOutput(..)
@@ -249,32 +221,38 @@ impl<'a> Master<'a> {
                 Event::Ended => {
                     // Where a lab's servers can lose power, every end of a server is such a loss.
                     self.lose_power(host);
-                    ("ended", Value::Null)
+                    What::Ended
                 }
-                Event::Notice(notice @ Notice::Refused(_)) => ("refused", notice.to_string().into()),
-                Event::Notice(notice @ Notice::Ignored(_)) => ("ignored", notice.to_string().into()),
-                Event::Notice(notice @ Notice::Slowed(_)) => ("slowed", notice.to_string().into()),
-                Event::Notice(notice @ Notice::Unpreempted(_)) => ("unpreempted", notice.to_string().into()),
-                Event::Notice(notice) => ("leak", notice.to_string().into()),
+                Event::Notice(notice) => {
+                    let text = notice.to_string();
+                    match notice {
+                        Notice::Refused(_) => What::Refused { text },
+                        Notice::Ignored(_) => What::Ignored { text },
+                        Notice::Slowed(_) => What::Slowed { text },
+                        Notice::Unpreempted(_) => What::Unpreempted { text },
+                        _ => What::Leak { text },
+                    }
+                }
                 Event::Activity { messages, shape, disk_use } => {
-                    let receivers: Vec<_> = messages.iter().map(|(receiver, _)| receiver).collect();
-                    ("activity", json!([receivers, shape, disk_use.is_some()]))
+                    let receivers = messages.iter().map(|&(receiver, _)| receiver).collect();
+                    What::Activity { receivers, shape, is_using_disk: disk_use.is_some() }
                 }
-                Event::Flood(text) => ("flood", text.into()),
-                Event::Failed(why) => ("failed", why.into()),
-                Event::Limit(resource, name) => ("failed", Error::Limit(resource, name).to_string().into()),
-                Event::Cancelled => ("failed", Error::Cancelled.to_string().into()),
+                Event::Flood(text) => What::Flood { text },
+                Event::Failed(text) => What::Failed { text },
+                Event::Limit(resource, name) => {
+                    What::Failed { text: Error::Limit(resource, name).to_string() }
+                }
+                Event::Cancelled => What::Failed { text: Error::Cancelled.to_string() },
             };
-            self.events.push(json!([micros(at), host, name, value]));
+            self.report(at, host, what);
         }
         if let Some(host) = self.engine.take_awaited_hold() {
-            self.events.push(json!([micros(self.engine.now()), host, "held", null]));
+            self.report(self.engine.now(), host, What::Held);
             return usize::MAX;
         }
         weight
     }
 
-    /// The number of a new connection to a port of a host, or null if nothing accepts it at once.
     fn connect(&mut self, host: u32, port: u16) -> Value {
         let Some(id) = self.engine.interface_for_master(host).connect_locally(port) else {
             return Value::Null;
@@ -283,70 +261,66 @@ impl<'a> Master<'a> {
         id.0.into()
     }
 
-    /// Handles a request that concerns a connection. An error is a negative number.
-    fn transfer(&mut self, name: &str, number: u64, arguments: &[Value]) -> Option<Value> {
-        let ((host, writes), id) = (self.connections.get_mut(&number)?, SocketId(number));
+    fn send(&mut self, connection: u64, bytes: &[u8]) -> Option<Value> {
+        let (host, writes) = self.connections.get_mut(&connection)?;
         let interface = self.engine.interface_for_master(*host);
-        let result = match (name, arguments) {
-            ("send", [text]) => {
-                let bytes = bytes_of(text)?;
-                if let Some(stepper) = self.engine.stepper(*host) {
-                    stepper.expect_requests();
-                }
-                let result = interface.send(id, &bytes, None);
-                *writes = result.map_or_else(|errno| errno == Errno::AGAIN, |count| count < bytes.len());
-                result.map(Value::from)
-            }
-            ("receive", [capacity]) => interface
-                .receive(id, capacity.as_u64()?.try_into().ok()?, false)
-                .map(|(bytes, _)| text_of(&bytes)),
-            ("close", []) => {
-                interface.close(id);
-                self.connections.remove(&number);
-                Ok(Value::Null)
-            }
-            _ => return None,
-        };
-        Some(result.unwrap_or_else(|Errno(errno)| (-errno).into()))
+        if let Some(stepper) = self.engine.stepper(*host) {
+            stepper.expect_requests();
+        }
+        self.bytes += bytes.len();
+        let sent = interface.send(SocketId(connection), bytes, None);
+        *writes = sent.map_or_else(|errno| errno == Errno::AGAIN, |count| count < bytes.len());
+        Some(sent.map_or_else(negative, Value::from))
     }
 }
 
-fn program_of(fields: &Value) -> Option<Program> {
-    let list = |name: &str| fields[name].as_array().map(|entries| entries.iter());
-    let mount = |it: &Value| Some(Mount::new(path_of(&it[0])?, path_of(&it[1])?, it[2].as_bool()?));
+/// Answers the requests that look at a run.
+fn inspect(engine: &mut Engine, request: &Request) -> Option<Value> {
+    Some(match *request {
+        Request::Scan { host } => engine.network().has_open_ports(host).into(),
+        Request::Traffic => json!(engine.network().traffic()),
+        Request::Waits { host } => engine.stepper(host).map(|it| it.waits()).unwrap_or_default().into(),
+        Request::FailedCalls { host } => engine.failed_calls(host).into(),
+        Request::LastHold => engine.holds().pop().map_or(Value::Null, |(host, it)| {
+            json!({"host": host, "number": it.number, "at_us": it.during_ns.start / 1000, "text": it.text})
+        }),
+        Request::Deadlocks => match engine.deadlocks() {
+            Ok(found) => found.iter().map(|(host, text)| json!({"host": host, "text": text})).collect(),
+            Err(error) => error.to_string().into(),
+        },
+        _ => return super::debugging::answer(engine, request),
+    })
+}
+
+/// `None` if the command is empty.
+fn program_of(launch: &Launch) -> Option<Program> {
     let mut host = Host::default();
-    host.mounts = list("mounts")?.map(mount).collect::<Option<_>>()?;
-    host.name = fields["name"].as_str().map(Into::into);
-    host.temporary = Some(path_of(&fields["temporary"]).unwrap_or_else(std::env::temp_dir));
-    let mut words = list("words")?.map(|word| path_of(word).map(OsString::from));
-    let mut program = Program::new(words.next()??, path_of(&fields["folder"])?, 0);
-    program.arguments = words.collect::<Option<_>>()?;
-    let variable = |it: &Value| Some((path_of(&it[0])?.into(), path_of(&it[1])?.into()));
-    program.environment = Some(list("environment")?.map(variable).collect::<Option<_>>()?);
-    if fields["power_loss"].as_bool()? {
-        program.power_loss = if fields["total_loss"] == true { PowerLoss::Total } else { PowerLoss::InOrder };
+    host.mounts =
+        launch.mounts.iter().map(|it| Mount::new(it.shown.path(), it.real.path(), it.is_writable)).collect();
+    host.name.clone_from(&launch.name);
+    host.temporary = Some(launch.temporary.as_ref().map_or_else(std::env::temp_dir, Latin1::path));
+    let text = |bytes: &Latin1| bytes.path().into_os_string();
+    let (executable, arguments) = launch.words.split_first()?;
+    let mut program = Program::new(text(executable), launch.folder.path(), 0);
+    program.arguments = arguments.iter().map(text).collect();
+    program.environment =
+        Some(launch.environment.iter().map(|(name, value)| (text(name), text(value))).collect());
+    if launch.power_loss {
+        program.power_loss = if launch.total_loss { PowerLoss::Total } else { PowerLoss::InOrder };
     }
     (program.host, program.stall_limit) = (Some(host), STALL_LIMIT);
     Some(program)
 }
 
 /// The relay of real time rejects connections across a partition, so a lab's links do too.
-fn link_of(link: &Value) -> Option<((u32, u32), Faults)> {
-    // The percentages are left out if both are 0.
-    let (first, percentages) = link.as_array()?.split_at_checked(6)?;
-    let (drop_percent, duplicate_percent) =
-        if percentages.is_empty() { (0, 0) } else { serde_json::from_value(percentages.into()).ok()? };
-    let (from, to, is_cut, delay_us, is_split, is_merged): (_, _, bool, _, _, _) =
-        serde_json::from_value(first.into()).ok()?;
-    let faults = Faults {
-        cut: is_cut.then_some(Cut::Reject),
-        delay: Duration::from_micros(delay_us),
-        is_split,
-        is_merged,
-        drop_percent,
-        duplicate_percent,
-    };
-    Some(((from, to), faults))
+fn faults_of(link: &Link) -> Faults {
+    let &Link { is_cut, delay_us, is_split, is_merged, drop_percent, duplicate_percent, .. } = link;
+    let (cut, delay) = (is_cut.then_some(Cut::Reject), Duration::from_micros(delay_us));
+    Faults { cut, delay, is_split, is_merged, drop_percent, duplicate_percent }
+}
+
+fn negative(Errno(errno): Errno) -> Value {
+    (-errno).into()
 }
 
 fn micros(time: Time) -> u64 {

@@ -13,7 +13,7 @@ pub(super) struct Jdwp {
     /// The thread of the JVM's first event.
     main_thread: Option<Vec<u8>>,
     is_suspended: bool,
-    /// The relay's own commands that have no reply yet, by their ids.
+    /// The client's own commands that have no reply yet, by their ids.
     questions: SortedMap<u32, Question>,
     asked: u32,
     /// The event kinds of the debugger's unanswered `EventRequest.Set` commands.

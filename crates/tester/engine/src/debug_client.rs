@@ -1,6 +1,6 @@
 //! Connects a person's debugger to the agent inside a program, and tells the stepper when to wait for it.
 //!
-//! The relay connects to the agent as soon as that listens, in every run, and stays connected. A program
+//! The client connects to the agent as soon as that listens, in every run, and stays connected. A program
 //! therefore has the same threads and descriptors whether or not a person joins. [`dap`] and [`jdwp`] follow
 //! the messages without any I/O, and clean up after a person who has left.
 
@@ -22,8 +22,8 @@ use self::jdwp::Jdwp;
 use crate::Console;
 use crate::network::Interface;
 
-/// The relay of one host, across its restarts.
-pub(crate) struct Relay {
+/// The client of one host, across its restarts.
+pub(crate) struct DebugClient {
     interface: Interface,
     connection: Option<Connection>,
     pub(crate) person: Option<Person>,
@@ -35,8 +35,8 @@ pub(crate) struct Relay {
     pub(crate) was_used: bool,
 }
 
-/// A [`Relay`] that the engine shares with the stepper.
-pub(crate) struct SharedRelay(pub(crate) RefCell<Relay>);
+/// A [`DebugClient`] that the engine shares with the stepper.
+pub(crate) struct SharedClient(pub(crate) RefCell<DebugClient>);
 
 pub(crate) struct Person {
     console: Console,
@@ -86,13 +86,13 @@ enum Pace {
     Held,
 }
 
-impl Relay {
+impl DebugClient {
     pub(crate) fn new(interface: Interface) -> Self {
         let (connection, person, name, agent, failure) = Default::default();
         Self { interface, connection, person, name, agent, failure, was_used: false }
     }
 
-    /// A relay without a person, for a copy of the run.
+    /// A client without a person, for a copy of the run.
     pub(crate) fn duplicate(&self, interface: Interface) -> Self {
         let (connection, name, failure) = (self.connection.clone(), self.name.clone(), self.failure.clone());
         Self { interface, connection, person: None, name, failure, ..*self }
@@ -171,7 +171,7 @@ impl Relay {
     }
 }
 
-impl Client for SharedRelay {
+impl Client for SharedClient {
     fn exchange(&self, agent: &Loaded, threads: Threads) -> Next {
         self.0.borrow_mut().exchange(agent, threads)
     }

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from ovid_grader.intake.sheets import Row, trimmed
 from ovid_grader.lab.cases import UsageError
-from ovid_master.system.text import MARKS
+from ovid_master.system.text import MARKS, mark_of
 
 SEPARATORS = ",;\t|"
 LINE_END = re.compile(r"\r*\n|\r")
@@ -15,7 +15,7 @@ LINE_END = re.compile(r"\r*\n|\r")
 
 def readings(path: str, data: bytes) -> Iterator[CsvSheet]:
     """The table as it reads with each possible separator, or UsageError."""
-    mark = next((mark for mark in MARKS if data.startswith(mark)), b"")
+    mark = mark_of(data)
     # Excel's "CSV" is in Windows-1252 in Western locales. Other 8-bit encodings survive a round trip through it.
     for encoding in [MARKS[mark]] if mark else ["utf-8", "cp1252"]:
         try:

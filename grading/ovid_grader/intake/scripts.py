@@ -12,6 +12,8 @@ import shutil
 import stat
 from collections.abc import Iterator
 
+from ovid_master.system.text import MARKS, in_utf8, mark_of
+
 BUILD, PROCESS, STOPALL = "build", "process", "stopall"
 SCRIPTS = (BUILD, PROCESS, STOPALL)
 BYTES_MAX = 1 << 20
@@ -21,8 +23,6 @@ ELF_MARK = b"\x7fELF"
 # Not Rust's #![attribute].
 INTERPRETER_LINE = re.compile(rb"#!(?!\[)")
 SHELLS = ("sh", "ash", "bash", "dash", "ksh", "zsh")
-UTF8_MARK = b"\xef\xbb\xbf"
-UTF16_MARKS = (b"\xff\xfe", b"\xfe\xff")
 # What a shell says of a program that it does not find.
 NOT_FOUND = re.compile(r"([\w.+-]+): (?:command )?not found")
 FOREIGN_PROGRAMS = {b"MZ": "Windows", b"\xcf\xfa\xed\xfe": "macOS", b"\xca\xfe\xba\xbe": "macOS"}
@@ -54,9 +54,9 @@ def is_within(path: str, folder: str) -> bool:
 def problem(path: str, tree: str, folder: str, search_path: str) -> str | None:
     """Why a script of `tree`, which appears as `folder`, cannot start with this PATH, if that is certain."""
     data = head(path)
-    if data.startswith(UTF16_MARKS):
-        return "it was saved as UTF-16; save it as UTF-8"
-    if data.startswith(UTF8_MARK):
+    if mark := mark_of(data):
+        if MARKS[mark] != "utf-8":
+            return f"it was saved as {MARKS[mark][:6].upper()}; save it as UTF-8"
         return (
             "it begins with a byte order mark, which hides its first line; save it as UTF-8 without one (BOM)"
         )
@@ -87,7 +87,7 @@ def problem(path: str, tree: str, folder: str, search_path: str) -> str | None:
 
 
 def remark(path: str) -> str | None:
-    """What may be why a script does something else than its author meant: nobody can see it in an editor."""
+    """Invisible characters that may make a script behave differently from how it looks in an editor."""
     data = head(path)
     first = data.split(b"\n", 1)[0]
     words = first[2:].split() if first.startswith(b"#!") else []
@@ -123,11 +123,11 @@ def repair(folder: str, programs: list[str]) -> list[str]:
     """Convert the scripts in a private copy that were saved on Windows, and return a note if there were any."""
     repaired = []
     for name, path, start in _scripts(folder, programs):
-        is_marked = start.startswith((UTF8_MARK, *UTF16_MARKS))
+        is_marked = bool(mark_of(start))
         facts = os.stat(path)
         if facts.st_size > BYTES_MAX or not (is_marked or start.partition(b"\n")[0].endswith(b"\r")):
             continue
-        data = _in_utf8(head(path))
+        data = in_utf8(head(path))
         if b"\0" in data:
             continue  # a program, or a script with a binary payload
         with open(path, "wb") as file:
@@ -168,11 +168,5 @@ def _scripts(folder: str, programs: list[str]) -> Iterator[tuple[str, str, bytes
             if stat.S_ISREG(os.lstat(path).st_mode):
                 name, start = os.path.relpath(path, folder), head(path, FIRST_LINE_BYTES_MAX)
                 is_named = name in (*SCRIPTS, *programs) or name.endswith(".sh")
-                if is_named or INTERPRETER_LINE.match(_in_utf8(start)) or start.startswith(ELF_MARK):
+                if is_named or INTERPRETER_LINE.match(in_utf8(start)) or start.startswith(ELF_MARK):
                     yield name, path, start
-
-
-def _in_utf8(data: bytes) -> bytes:
-    if data.startswith(UTF16_MARKS):
-        return data.decode("utf-16", "replace").encode()
-    return data.removeprefix(UTF8_MARK)

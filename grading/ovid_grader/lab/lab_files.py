@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import hashlib
 import re
 from collections.abc import Iterable, Iterator
@@ -10,7 +9,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from ovid_grader.lab.cases import UsageError
-from ovid_master.system.text import printable
+from ovid_master.system.text import in_utf8, printable
 
 HIDDEN = "hidden"
 # No pattern and no link selects these parts of a lab.
@@ -45,7 +44,7 @@ class File(NamedTuple):
     @property
     def text(self) -> str:
         """The contents, for searching."""
-        return self.data.decode("utf-8-sig", "replace")
+        return in_utf8(self.data).decode("utf-8", "replace")
 
 
 Files = dict[str, File]  # by relative path
@@ -96,7 +95,7 @@ def _read(path: Path, home: Path) -> File:
     data = path.read_bytes()
     # Further down, a file may belong to a dependency with checksums.
     if path.parent == home and SCRIPT_FROM_WINDOWS.match(data):
-        data = data.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n")
+        data = in_utf8(data).replace(b"\r\n", b"\n")
     if path == home / "build" and data.startswith(b"#!"):
         data = data.replace("\u00a0".encode(), b" ")
     # Archives often lose the executable bit.

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ovid_grader.lab.cases import UsageError
-from ovid_master.system.text import printable
+from ovid_master.system.text import in_utf8, printable
 
 # An order is off by one, and any other comparison is negated.
 _PAIRS: list[tuple[type[ast.cmpop], type[ast.cmpop]]] = [
@@ -40,7 +40,7 @@ def of_folder(folder: Path) -> list[Mutant]:
     for path in sorted(folder.rglob("*.py")):
         file = path.relative_to(folder).as_posix()
         try:
-            source = path.read_bytes().removeprefix(b"\xef\xbb\xbf")
+            source = in_utf8(path.read_bytes())
             tree = ast.parse(source)
         except (OSError, SyntaxError, ValueError) as error:
             raise UsageError(printable(f"cannot mutate {path}: {error}")) from error

@@ -1,11 +1,11 @@
-"""Text that others wrote, in scripts, answers and names of files: from bytes and back, and in a form safe to show."""
+"""Decodes and encodes text from outside, such as scripts, answers and file names, and makes it safe to show."""
 
 from __future__ import annotations
 
 import codecs
 import unicodedata
 
-# How a file says in which encoding it was saved; the longer one of two that begin alike stands first.
+# The encoding for each byte order mark. If one mark begins with another, the longer one comes first.
 MARKS = {
     codecs.BOM_UTF8: "utf-8",
     codecs.BOM_UTF32_LE: "utf-32-le",
@@ -34,7 +34,7 @@ class Lines:
     """The lines of a text that is still being read, in UTF-8, however it was saved.
 
     A byte order mark is no part of the first line, and tells when the text is in UTF-16. A text without any newline
-    has the line ends of old Macs. Bytes that fit no encoding are left for whoever knows what they were to say.
+    has the line ends of old Macs. Bytes that are not valid UTF-8 stay as they are.
     """
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class Lines:
                 self._head = data
                 return b""
             self._head = None
-            mark = next((mark for mark in MARKS if data.startswith(mark)), b"")
+            mark = mark_of(data)
             data = data[len(mark) :]
             if mark and mark != codecs.BOM_UTF8:
                 self._decoder = codecs.getincrementaldecoder(MARKS[mark])("replace")
@@ -67,13 +67,31 @@ class Lines:
 
 def plain(data: bytes) -> str:
     """The text of a whole file, however it was saved. Carriage returns before newlines stay."""
-    return decode(b"\n".join(Lines().feed(data, is_last=True)))
+    text = decode(in_utf8(data))
+    return text if "\n" in text else text.replace("\r", "\n")
+
+
+def readable(data: bytes) -> str:
+    """Like `plain`, but all lines end in a bare newline, and invalid bytes are replaced."""
+    return in_utf8(data).decode("utf-8", "replace").replace("\r\n", "\n").replace("\r", "\n")
+
+
+def mark_of(data: bytes) -> bytes:
+    """The byte order mark with which a file begins, if it has one."""
+    return next((mark for mark in MARKS if data.startswith(mark)), b"")
+
+
+def in_utf8(data: bytes) -> bytes:
+    """A file in UTF-8 without a byte order mark. Its line ends stay as they are, and so does a file without a mark."""
+    mark = mark_of(data)
+    rest = data[len(mark) :]
+    return rest if mark in (b"", codecs.BOM_UTF8) else rest.decode(MARKS[mark], "replace").encode()
 
 
 def printable(text: str, keep: str = "") -> str:
-    """`text` as one line that a terminal only shows: what would steer it, or reorder or hide text, stands as an escape.
+    """`text` as one line, in which characters that control a terminal, or reorder or hide text, are escaped.
 
-    Bytes that are no UTF-8 stand as in `\\xfc`, so the result can always be written. Characters in `keep` stay as they
+    Invalid bytes are shown as in `\\xfc`, so the result can always be written. Characters in `keep` stay as they
     are: give it a newline for text of several lines.
     """
     if text.isprintable():
@@ -116,7 +134,7 @@ def _is_noncharacter(code: int) -> bool:
 
 
 def described(character: str) -> str:
-    """A character in words, for somebody who cannot see it or takes it for another one."""
+    """Names a character that is invisible, or looks like another one."""
     code = ord(character)
     if 0xDC80 <= code <= 0xDCFF:
         meant = bytes([code - 0xDC00]).decode("cp1252", "ignore")
@@ -127,7 +145,7 @@ def described(character: str) -> str:
 
 
 def look_alike(text: str) -> str | None:
-    """The first character that looks like another one which stands in commands and tables, or like nothing."""
+    """The first character that is invisible, or looks like an ASCII character."""
     return next(filter(_misleads, text), None)
 
 

@@ -61,7 +61,9 @@ def changed_runs(old: Record, new: Record) -> list[str]:
 
 
 def _of_outcomes(old: Outcome, new: Outcome) -> list[str]:
-    found = setup_differences(old.setup, new.setup) + ["the test"] * (old.test_hash != new.test_hash)
+    found = setup_differences(old.setup, new.setup)
+    if old.test_hash != new.test_hash:
+        found.append("the test")
     if old.checks is None or new.checks is None:
         return found
     clocks = [
@@ -69,8 +71,11 @@ def _of_outcomes(old: Outcome, new: Outcome) -> list[str]:
         for checks in (old.checks, new.checks)
     ]
     found += _differing(*clocks) + _differing(old.conditions, new.conditions)
-    found += ["the run's hash"] * ("" != old.checks.hash != new.checks.hash != "")
-    return found + ["the teacher's decision"] * (new.checks.is_withheld and new.verdict != NOT_RUN)
+    if old.checks.hash and new.checks.hash and old.checks.hash != new.checks.hash:
+        found.append("the run's hash")
+    if new.checks.is_withheld and new.verdict != NOT_RUN:
+        found.append("the teacher's decision")
+    return found
 
 
 def _differing(old: dict[str, str], new: dict[str, str]) -> list[str]:

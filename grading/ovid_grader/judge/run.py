@@ -1,4 +1,4 @@
-"""Runs tests, one attempt at a time or several side by side, and makes results of them."""
+"""Runs tests, one attempt at a time or several side by side, and turns the attempts into results."""
 
 from __future__ import annotations
 
@@ -9,8 +9,9 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ovid_grader.judge import silence
+from ovid_grader.judge import decision, silence
 from ovid_grader.judge.checks import CORRECT, NOT_RUN, WRONG, Check, Checks
+from ovid_grader.judge.decision import Outcome, Runs, Step
 from ovid_grader.judge.failures import Kept
 from ovid_grader.judge.findings import (
     INTERNAL,
@@ -38,7 +39,6 @@ from ovid_grader.lab.lab_model import GENERATED
 from ovid_grader.lab.maelstrom_lab import MaelstromLab
 from ovid_grader.lab.suite_listing import OVERALL
 from ovid_grader.lab.system_lab import SystemLab
-from ovid_master.trace import report
 
 __all__ = ["CORRECT", "NOT_RUN", "TESTERS", "WRONG", "Result", "Runner", "merge"]
 
@@ -48,7 +48,7 @@ TESTERS = {ScriptLab: ScriptTester, MaelstromLab: MaelstromTester, SystemLab: Sy
 
 @dataclass
 class Result:
-    """What is said about one test."""
+    """The verdict of one test, with its findings."""
 
     case: Case
     verdict: str
@@ -115,48 +115,30 @@ class Runner:
         return self.over is not None and self.over.prevents_verdict
 
     def _trusted_attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
-        """An attempt that a verdict can rest on.
-
-        In virtual time, a broken safety promise always counts. Any other failure counts only if it repeats exactly.
-        """
-        first = self.tester.attempt(case, pace, limit_seconds)
-        if first.virtual is None or first.interrupted or first.undecided or not first.did_run:
-            return first
-        why = first.virtual.obstacle(self.settings.has_power_loss or not first.correct)
-        if why and first.is_unsafe:
-            first.findings += notes(*first.despite())
-            return first
-        # A flood is counted, so no other run can excuse it.
-        is_flood = first.cause is not None and first.cause.kind == report.FLOOD
-        if why is None and not first.correct and not is_flood:
+        """Runs a test until `decision.trust` accepts a run."""
+        first, second = self.tester.attempt(case, pace, limit_seconds), None
+        trust = decision.trust(first, None, self.settings.has_power_loss)
+        if trust.step is Step.REPEAT:
             second = self.tester.attempt(case, pace, limit_seconds)
-            if second.interrupted or not second.did_run or second.virtual is None:
-                self._drop_traces(second if first.is_unsafe else first)
-                return first if first.is_unsafe else second
-            obstacle = second.virtual.obstacle(True)
-            why = obstacle or first.virtual.difference(second.virtual)
-            if second.is_unsafe and not first.is_unsafe:
-                first, second = second, first
-            first.is_unrepeatable = why is not None and obstacle is None
-            self._drop_traces(second)
-            if why and first.is_unsafe:
-                # The run did happen, and a luckier one cannot excuse it.
-                first.findings += notes(f"this run cannot be replayed: {why}")
-                return first
-        if why is None:
-            return first
-        self._drop_traces(first)
-        if self.settings.has_power_loss:
-            # In real time no write would be lost, so a wrong solution could pass.
-            missing = Attempt.unavailable(f"--power-loss needs virtual time, but {why}")
-            return dataclasses.replace(missing, is_unrepeatable=first.is_unrepeatable)
-        real = self.tester.attempt(dataclasses.replace(case, seed=None), pace, limit_seconds)
-        real.fallback = why
-        real.is_unrepeatable = first.is_unrepeatable
-        return real
+            trust = decision.trust(first, second, self.settings.has_power_loss)
+        counting = {Step.TAKE_FIRST: first, Step.TAKE_SECOND: second}.get(trust.step)
+        for attempt in (first, second):
+            if attempt is not counting:
+                self._drop_traces(attempt)
+        if trust.step is Step.GIVE_UP:
+            counting = Attempt.unavailable(f"--power-loss needs virtual time, but {trust.doubt}")
+        elif trust.step is Step.FALL_BACK:
+            counting = self.tester.attempt(dataclasses.replace(case, seed=None), pace, limit_seconds)
+            counting.fallback = trust.doubt
+        elif trust.doubt and second is None:
+            counting.findings += notes(*counting.despite())
+        elif trust.doubt:
+            counting.findings += notes(f"this run cannot be replayed: {trust.doubt}")
+        counting.is_unrepeatable |= trust.is_unrepeatable
+        return counting
 
     def _listen(self, case: Case, attempt: Attempt) -> None:
-        """After each run: when no server has ever said anything, find out whether any of them can."""
+        """After each run: if no server has replied so far, starts the trial of silence.py."""
         if self.trial is None or self.left < silence.LEFT_MIN or not self.silence.take(attempt.heard):
             return
         script, asked = self.trial
@@ -207,35 +189,34 @@ class Runner:
             calls = [] if first.interrupted else self._calls.explain(case, first)
             if not (first.correct or first.interrupted) and first.did_run:
                 first = self._reconsidered(case, first)
-            if first.interrupted or not first.did_run:
+            runs = Runs(Outcome.of(first))
+            if runs.own is Outcome.UNFINISHED:
                 findings = [self._interruption()] if first.interrupted else first.findings + calls
-                return self._keep_files(Result(case, NOT_RUN, findings=findings, came=first.came), first)
-            if first.undecided:
-                return self._keep_files(self._undecided(case, first), first)
+                result = Result(case, NOT_RUN, findings=findings, came=first.came)
+                return self._keep_files(self._decided(result, runs), first)
+            if runs.own is Outcome.UNDECIDED:
+                return self._keep_files(self._decided(self._undecided(case, first), runs), first)
             checks, seeded = self._checks(case, first), case
             if first.virtual is None:
                 case = dataclasses.replace(case, seed=None)
             self._listen(case, first)
-            result = self._result(case, first)
-            shown = first
-            if (
-                first.curable
-                and first.is_hurried
-                and not self.settings.one_pace
-                and self.settings.repeat == 1
-            ):
+            result, shown = self._result(case, first), first
+            if self._deserves_rerun(first):
                 second = self._trusted_attempt(case, LAB_PACE)
-                shown = self._apply_rerun(result, first, second)
+                runs = runs._replace(rerun=Outcome.of(second))
+                shown = self._add_rerun(result, first, second)
             if first.fallback:
                 text = f"this test ran in real time and cannot be replayed: {first.fallback}"
                 result.findings.append(Finding(REAL_TIME, text))
             result.findings += calls
-            if result.verdict == NOT_RUN:
-                return self._keep_files(result, shown)
-            result.checks = checks
-            if result.verdict == WRONG:
+            if runs.rerun is not Outcome.UNFINISHED:
+                result.checks = checks
+            if decision.VERDICTS[runs] is None and (stopped := self._search(result, runs, seeded, first)):
+                return stopped
+            self._decided(result, runs)
+            if decision.VERDICTS[runs] == WRONG:
                 return self._explained(result, case, first, shown)
-            return self._search(result, seeded, first) or self._keep_files(self._concluded(result), shown)
+            return self._keep_files(result, shown)
         # One test that cannot run must not lose the others' results. A model that calls `sys.exit()` would even end
         # the grader with status 0.
         except (Exception, SystemExit) as error:
@@ -245,6 +226,11 @@ class Runner:
             self.running.discard(case.name)
             self._drop_traces(first)
             self._drop_traces(second)
+
+    def _deserves_rerun(self, attempt: Attempt) -> bool:
+        """Whether a run that has failed gets a second chance at the lab's pace."""
+        may_be_cured = not attempt.correct and attempt.curable and attempt.is_hurried
+        return may_be_cured and not self.settings.one_pace and self.settings.repeat == 1
 
     def _reconsidered(self, case: Case, first: Attempt) -> Attempt:
         counting = self.tester.reconsider(case, first)
@@ -268,11 +254,10 @@ class Runner:
             checks.hash = attempt.virtual.fingerprint
         return checks
 
-    def _concluded(self, result: Result) -> Result:
-        """Gives a test in which no check has failed its verdict."""
-        result.verdict = result.checks.verdict_without_failure()
-        if result.checks.is_withheld and self.settings.unsearched:
-            result.verdict = self.settings.unsearched
+    def _decided(self, result: Result, runs: Runs) -> Result:
+        """Gives a result its verdict. Until then, it counts as not run."""
+        result.verdict, is_by_teacher = decision.decide(runs, result.checks, self.settings.unsearched)
+        if is_by_teacher:
             result.remark += "; decided by --unsearched"
         return result
 
@@ -280,11 +265,9 @@ class Runner:
         """The result of a test whose seeds have shown neither a failure nor a pass."""
         checks = Checks([Check.SEARCH], cause=attempt.undecided, seed=case.seed)
         findings = [Finding(UNSEARCHED, attempt.undecided), *attempt.findings]
-        return self._concluded(
-            Result(case, NOT_RUN, attempt.seconds, findings=findings, runs=1, checks=checks)
-        )
+        return Result(case, NOT_RUN, attempt.seconds, findings=findings, runs=1, checks=checks)
 
-    def _search(self, passed: Result, seeded: Case, own: Attempt) -> Result | None:
+    def _search(self, passed: Result, runs: Runs, seeded: Case, own: Attempt) -> Result | None:
         """Adds the search to a test that has passed. Returns another result if the test does not pass that."""
         checks = passed.checks
         if Check.VIRTUAL_TIME not in checks.planned or not self.tester.has_search(seeded):
@@ -306,9 +289,10 @@ class Runner:
             return None
         case, attempt = search.stop
         try:
-            if attempt.interrupted or not attempt.did_run:
+            if Outcome.of(attempt) is Outcome.UNFINISHED:
                 findings = [self._interruption()] if attempt.interrupted else attempt.findings
-                return Result(passed.case, NOT_RUN, findings=findings)
+                result = Result(passed.case, NOT_RUN, findings=findings)
+                return self._decided(result, runs._replace(search=Outcome.UNFINISHED))
             assert attempt.virtual is not None
             checks.finished.append(Check.SEARCH)
             checks.hash = attempt.virtual.fingerprint
@@ -319,6 +303,7 @@ class Runner:
                 *(each for each in passed.findings if each.kind == REAL_TIME),
             ]
             result.checks = checks
+            self._decided(result, runs._replace(search=Outcome.FAILED))
             return self._explained(result, case, attempt, attempt)
         finally:
             attempt.drop_traces()
@@ -382,11 +367,10 @@ class Runner:
             attempt.drop_traces()
 
     def _result(self, case: Case, attempt: Attempt) -> Result:
-        word = CORRECT if attempt.correct else WRONG
         wrong_runs = 0 if attempt.correct else 1
         return Result(
             case,
-            word,
+            NOT_RUN,
             attempt.seconds,
             attempt.timing(),
             list(attempt.findings),
@@ -398,22 +382,19 @@ class Runner:
             extra=attempt.extra,
         )
 
-    def _apply_rerun(self, result: Result, first: Attempt, second: Attempt) -> Attempt:
-        """Lets the rerun at the lab's pace decide the result. Returns the run to trace and shrink."""
-        # The first run may have failed only because it gave less time than the assignment does.
+    def _add_rerun(self, result: Result, first: Attempt, second: Attempt) -> Attempt:
+        """Describes the rerun at the lab's pace in the result. Returns the run to trace and shrink."""
         excused = notes("the first run, at the ready pace, failed:")
         excused += [dataclasses.replace(finding, blame=Blame.NOBODY) for finding in first.findings]
-        if second.interrupted or not second.did_run:
-            # The rerun decides, so without it the test has no verdict.
+        if Outcome.of(second) is Outcome.UNFINISHED:
             causes = (finding for finding in second.findings if finding.prevents_verdict)
             cause = self._interruption() if second.interrupted or self.is_out_of_time else next(causes)
             text = f"the rerun at the lab's pace did not finish: {cause.text}"
-            result.verdict, result.runs, result.wrong_runs = NOT_RUN, 0, 0
+            result.runs, result.wrong_runs = 0, 0
             result.findings = [dataclasses.replace(cause, text=text), *excused]
             return first
         self._listen(result.case, second)
         if second.correct:
-            result.verdict = CORRECT
             result.remark = (
                 f"{second.timing()} at the lab's pace; wrong at the ready pace, {first.seconds:.1f} s"
             )
@@ -483,13 +464,13 @@ class Runner:
         self.submission.sandboxes.stop()
 
     def results(self, cases: list[Case]) -> list[Result]:
-        """One result a test, in the order of their names, whatever finished first or not at all."""
+        """One result for each test, in the order of `cases`, also for the tests that have not finished."""
         repeat = self.settings.repeat
         return [merge(case, self.finished.get(number, []), repeat) for number, case in enumerate(cases)]
 
 
 def merge(case: Case, results: list[Result], repeat: int = 1) -> Result:
-    """What to say of the `repeat` runs of one test: it is correct when all of them took place and were."""
+    """Combines the `repeat` runs of one test. It is correct only if all of them took place and were correct."""
     ran = [result for result in results if result.verdict != NOT_RUN]
     wrong = [result for result in ran if result.verdict == WRONG]
     if not wrong and len(ran) < max(repeat, len(results)):

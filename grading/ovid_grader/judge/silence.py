@@ -1,9 +1,8 @@
-"""Finds out early that no server of a submission ever answers, so that fifty tests need not wait for each of them.
+"""Detects early that no server of a submission ever replies, so that fifty tests need not each wait for a timeout.
 
-A test can be silent for a reason of its own. So two runs of tests without one word from any server lead to a trial
-only, at the lab's pace. In the chat room it asks one server alone, and then the members of a whole grid, everything
-that can be asked. In other labs it is the shortest test.
-Who answers anything anywhere, right or wrong, is never given up.
+A single test can be silent for reasons of its own. So two runs without any reply only start a trial at the lab's pace.
+In the chat room, the trial sends every command to one server, and then to a grid of three. In other labs it is the
+shortest test. If any server replies, all tests run.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from ovid_grader.judge.verdict import Record
 RUNS_MIN = 2
 # With fewer tests left the trial takes longer than they do.
 LEFT_MIN = 3
-# The trial takes a minute when nobody answers; a limit for tests may be shorter.
+# The trial takes a minute if no server replies; a limit for tests may be shorter.
 TRIAL_SECONDS = 120.0
 # One script for each lab whose verbs are known here. Each question is the first one that some server is asked, since a
 # server may stop at one that it does not know yet.
@@ -47,7 +46,7 @@ def wants_answer(expected: str) -> bool:
 
 
 def heard(record: Record, is_whole: bool) -> bool | None:
-    """Whether any server said anything in a run; None when the run ended too early, or asked too little, to know."""
+    """Whether any server said anything in a run; None if the run was too short to tell."""
     kinds = {problem.get("kind") for problem in record.problems}
     if "bad_answer" in kinds or any(event["event"] in ("answer", "heard") for event in record.events):
         return True
@@ -63,7 +62,7 @@ class Silence:
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def take(self, was_heard: bool | None) -> bool:
-        """One more run; whether it is time for the trial, which is said once."""
+        """Counts a run. Returns True once, when the trial is due."""
         with self.lock:
             self.silent_runs += was_heard is False
             if self.is_settled or (not was_heard and self.silent_runs < RUNS_MIN):

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 # A student's own package may be named `store` too, so only the results in that folder count.
 _IN_STORE = (
-    r"[^/]+/\d{8}T\d{6}[^/]*|\.running-\d+|stopped/[^/]+\.(core|exe|txt)"
+    r"[^/]+/\d{8}T\d{6}[^/]*|\.running-\d+|\.gitignore|stopped/[^/]*\.(core|exe|txt|gitignore)"
     r"|latest(\Z|/(node-logs|nodes|logs|[^/]+\.(edn|html|jsonl?|log|svg|txt)))"
 )
 _OUTPUT = re.compile(

@@ -165,7 +165,7 @@ class Protocols(WithPage):
 
 
 class Credentials(WithPage):
-    def test_the_page_and_the_trace_hide_them_in_any_message_and_the_log_keeps_its_own(self):
+    def test_the_page_and_the_trace_hide_them_in_any_message_and_so_does_the_log(self):
         self.put("wire.py", WIRE)
         system = '[servers]\nrun = "python3 wire.py serve"\n[test]\nonce = "python3 wire.py --token s3cret"'
         page = self.page(system, 1)
@@ -175,7 +175,7 @@ class Credentials(WithPage):
         for kept in "Host: n1", "password'(hidden)'", "me:(hidden)@n1/db", '"user": "ann"', "6d 65 3a 2a":
             self.assertIn(kept, page.messages())
         self.assertTrue(page.find(r"stderr: cannot use redis://:\(hidden\)@n1"))
-        self.assertIn("redis://:s3cret@n1", (results / "log.txt").read_text())
+        self.assertIn("redis://:(hidden)@n1", (results / "log.txt").read_text())
 
 
 class Labs(InVirtualTime):

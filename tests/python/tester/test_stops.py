@@ -104,7 +104,7 @@ class Stacks(WithServer):
         self.assertIn(f"    {source}:{lines['RECEIVES']} in ", text)
         self.assertIn("The whole run has the expected hash", text)
         self.assertLess(len(text.splitlines()), 60)
-        self.assertEqual(os.listdir(self.folder / "store/stopped"), ["stacks.txt"])
+        self.assertEqual(sorted(os.listdir(self.folder / "store/stopped")), [".gitignore", "stacks.txt"])
         return text
 
     def test_c_through_a_signal_handler_and_in_a_core_file(self):
@@ -121,7 +121,7 @@ class Stacks(WithServer):
         )
         self.assertIn("in main () at server.c:", shown)
         self.stop(1)
-        self.assertEqual(os.listdir(self.folder / "store/stopped"), ["stacks.txt"])
+        self.assertEqual(sorted(os.listdir(self.folder / "store/stopped")), [".gitignore", "stacks.txt"])
 
     def test_many_threads_are_cut_and_idle_ones_hide_no_deadlock(self):
         self.require("cc")

@@ -200,8 +200,8 @@ class Replays(InWorkspace):
         values = {"SHOP_TOKEN": "t0ken-Value", "SHOP_URL": "db://me:pa55-Value@host/", "SHOP": "plain-Value"}
         flags = ["--seeds", 4, "--shrink-limit", 0, "--saved-failures", "on"]
         text = self.ovid(*flags, "--json", "r.json", "--junit", "r.xml", *UNITTEST, status=1, **values)
-        self.assertIn("token ***********", text)
+        self.assertIn("token (hidden)", text)
         self.assertTrue(list(self.folder.glob("ovid-regressions/*.toml")))
         stored = b"".join(data for data, _ in contents(self.folder).values()) + text.encode()
-        self.assertIn(b"got *********** db://me:**********@host/", stored)
+        self.assertIn(b"got (hidden) db://me:(hidden)@host/", stored)
         self.assertEqual(re.findall(rb"\w+-Value", stored), [])

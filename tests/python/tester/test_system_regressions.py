@@ -79,14 +79,32 @@ int main(void) {
     return pthread_join(other, 0);
 }
 """
+TICKETS = """import threading, unittest
+STOCK = 1
+def has_stock(orders):
+    return len(orders) < STOCK
+
+def order(orders, start):
+    start.wait()
+    if has_stock(orders):
+        orders.append(1)
+
+class Shop(unittest.TestCase):
+    def test_stock(self):
+        for _ in range(10):
+            orders, start = [], threading.Barrier(2)
+            buyers = [threading.Thread(target=order, args=(orders, start)) for _ in "ab"]
+            [it.start() for it in buyers], [it.join() for it in buyers]
+            self.assertLessEqual(len(orders), STOCK)
+"""
 
 
 class Saving(InFolder):
     def files(self):
         return sorted((self.folder / "ovid-regressions").glob("*"))
 
-    def find(self, *words):
-        shown = self.report(ON, "--seeds=999", "--jobs=1", "--fail-fast", *words, status=1)["shown"]
+    def find(self, *words, jobs=("--jobs=1",)):
+        shown = self.report(ON, "--seeds=999", *jobs, "--fail-fast", *words, status=1)["shown"]
         (self.file,) = self.files()
         self.assertIn(f"Saved as ovid-regressions/{self.file.name}", shown["text"])
         return shown
@@ -155,6 +173,31 @@ class Edits(Saving):
         for calls, enters, status in [(0, 1, 2), (1, 0, 2), (1, 1, 0)]:
             self.put("seats.c", SEATS.replace("CALLS", str(calls)).replace("ENTERS", str(enters)))
             self.assertIn("never fired" if status else "each trigger has fired", self.message(status=status))
+        # The hold is now on the line before, which still runs.
+        hold = 'place = "seats.c:8 in release"\nlines = ["void release(void) {", "if (enters)", "seats = 0;"]'
+        self.put(self.file, HOLD.replace("1", "2", 1).replace("[hold]", f"[hold]\n{hold}\n[[hold.then]]"))
+        self.saved("--attempts=3", status=0)
+        self.edit("seats.c", "enters = 1", "enters = 0")
+        self.assertIn("no longer runs: `seats = 0;`", self.message("--attempts=3", status=2))
+
+    @unittest.skipUnless(platform.machine() == "x86_64", "threads are held only on x86-64")
+    @unittest.skipUnless(sys.version_info >= (3, 11), "older versions are not measured")
+    @tiers.release_only
+    def test_a_race_is_saved_alike_with_any_budget_and_needs_both_its_halves_to_pass(self):
+        self.put("test_shop.py", TICKETS)
+        command = ["--date=2030-01-01", "--", sys.executable, "-m", "unittest"]
+        self.find("--shrink-limit=1", *command)
+        text = self.file.read_text()
+        self.assertIn("[hold]", text)
+        self.file.unlink()
+        self.find(*command, jobs=["--jobs=3"])
+        self.assertEqual(self.file.read_text(), text)
+        with edited(self.folder, ("test_shop.py", "STOCK = 1", "STOCK = 0")):
+            self.assertIn(
+                "no longer runs: `orders.append(1)`", self.message("--attempts=2", *command, status=2)
+            )
+        self.edit("test_shop.py", "STOCK = 1", "STOCK = 2")
+        self.saved("--attempts=2", *command, status=0)
 
     def test_a_suite_still_runs_its_seeds_and_a_removed_test_is_not_fixed(self):
         self.put("test_it.py", "import unittest\nclass T(unittest.TestCase):\n def test_a(self): assert 0\n")
@@ -247,7 +290,7 @@ class Files(Saving):
         with edited(self.folder, (name, "\n", "\r\n")), edited(self.folder, (name, "^", "\ufeff")):
             self.saved(status=1)
         for *edit, message in [
-            (name, "version = 1", "version = 2\nnew = 1", ":2: a later version"),
+            (name, "version = 1", "version = 3\nnew = 1", ":2: a later version"),
             (name, r"(?s)\[run.*", "", "`run` is missing"),
             (name, r"(?s).+", "", "`version` is missing"),
             (name, "attempts", "<<<<<<< HEAD\nattempts", "invalid TOML"),

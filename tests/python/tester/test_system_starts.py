@@ -124,12 +124,13 @@ class WithoutTest(WithProject):
         )
 
     def test_a_secret_can_come_from_the_env_file(self):
-        self.project("web: {image: app, secrets: [key], command: \"sh -c 'cat /run/secrets/key; exit 1'\"}")
+        script = "read a b </run/secrets/key; echo $$b; cat /run/secrets/key; exit 1"
+        self.project(f"web: {{image: app, secrets: [key], command: \"sh -c '{script}'\"}}")
         with (self.folder / "compose.yaml").open("a") as file:
             file.write("\nsecrets: {key: {environment: A_KEY}}\n")
         self.assertNotIn("--omit", self.refuses("needs the variable A_KEY"))
         self.put(".env", "A_KEY='one $$\ntwo'\n")
-        self.refuses("| one $$\n", "| two")
+        self.refuses("| $$\n", "| (hidden)\n", "| two")
 
     def test_a_service_must_return_and_answer_as_before(self):
         for start, message in [

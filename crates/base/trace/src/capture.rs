@@ -4,7 +4,6 @@
 //! connection, and the servers' output. Servers control most of these bytes, so every step takes time in
 //! proportion to its input, apart from sorting, and accepts any input.
 
-mod credentials;
 mod framing;
 mod json;
 mod merged_log;
@@ -27,11 +26,11 @@ use std::path::Path;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 
-use self::credentials::Source;
 use self::records::{Capture, Kind};
 use self::server_traces::ServerTraces;
 pub use self::story::Story;
 use crate::names::natural_order;
+use crate::redaction::{Redaction, Source};
 use crate::{Event, What};
 
 /// The name of the capture in a run's folder.
@@ -40,25 +39,20 @@ pub const FILE: &str = "run.capture";
 /// Replaces the capture in `folder` by the trace `run.jsonl` and the log `log.txt`. A missing capture counts as
 /// empty, and lines that cannot be parsed are skipped.
 pub fn convert(folder: &Path) -> io::Result<()> {
-    convert_for(Subject::Lab, folder, &read(folder)?, ServerTraces::default()).map(drop)
+    convert_for(Subject::Lab, folder, &read(folder)?, ServerTraces::default(), &Redaction::default()).map(drop)
 }
 
 /// Like [`convert`], but the trace includes the servers' own traces in the folder, which move to `servers/`.
 pub fn convert_with_server_traces(folder: &Path) -> io::Result<()> {
     let capture = read(folder)?;
     let own = server_traces::take(folder, capture.origin_ns())?;
-    convert_for(Subject::Lab, folder, &capture, own).map(drop)
+    convert_for(Subject::Lab, folder, &capture, own, &Redaction::default()).map(drop)
 }
 
-/// Like [`convert`], but the trace hides credentials everywhere and groups routes. The log is the same.
+/// Like [`convert`], but redacts the trace and the log, and groups routes.
 /// Returns the story of the run if it has requests of a decoded protocol.
-pub fn convert_application(folder: &Path) -> io::Result<Option<Story>> {
-    convert_for(Subject::Application, folder, &read(folder)?, ServerTraces::default())
-}
-
-/// Replaces the credentials in a report or in a program's output by `(hidden)`.
-pub fn hide_credentials(text: &str) -> String {
-    credentials::hide(text, Source::Output)
+pub fn convert_application(folder: &Path, redaction: &Redaction) -> io::Result<Option<Story>> {
+    convert_for(Subject::Application, folder, &read(folder)?, ServerTraces::default(), redaction)
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -95,19 +89,22 @@ fn convert_for(
     folder: &Path,
     capture: &Capture,
     own: ServerTraces,
+    redaction: &Redaction,
 ) -> io::Result<Option<Story>> {
-    let output = printed::chunks(capture);
+    let mut output = printed::chunks(capture);
+    // Both files cut long lines short. The second pass finds a key that was printed line by line.
+    for chunk in &mut output {
+        redaction.in_place(&mut chunk.text, Source::Output);
+    }
     // Servers can write into the folder. If one has taken the log's name, the trace is still written.
     if let Ok(mut log) = recreate(&folder.join("log.txt")) {
-        log.write_all(merged_log::text(capture, &output).as_bytes())?;
+        log.write_all(redaction.text(&merged_log::text(capture, &output)).as_bytes())?;
     }
-    let mut traffic = traffic::observe(capture, subject, &own.pairs);
+    let mut traffic = traffic::observe(capture, subject, &own.pairs, redaction);
     let story = Story::of(capture, &traffic.exchanges, std::mem::take(&mut traffic.kinds));
     let mut trace = BufWriter::new(recreate(&folder.join("run.jsonl"))?);
     for mut entry in entries(capture, traffic, &output, own) {
-        if subject == Subject::Application {
-            hide_in_event(&mut entry.event);
-        }
+        redaction.event(&mut entry.event);
         serde_json::to_writer(&mut trace, &entry)?;
         trace.write_all(b"\n")?;
     }
@@ -124,21 +121,6 @@ fn recreate(path: &Path) -> io::Result<File> {
 
 fn default_if_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
-}
-
-fn hide_in_event(event: &mut Event) {
-    match &mut event.what {
-        What::Send { text, .. } | What::Receive { text, .. } => {
-            *text = credentials::hide(text, Source::Message);
-        }
-        What::Command { text } | What::Answer { text } => *text = hide_credentials(text),
-        What::Note { text } => {
-            if let Some((topic, rest)) = text.split_once(": ") {
-                *text = format!("{topic}: {}", hide_credentials(rest));
-            }
-        }
-        _ => {}
-    }
 }
 
 fn entries(

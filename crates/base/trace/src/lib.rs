@@ -17,6 +17,8 @@ pub mod page;
 #[cfg(feature = "tester")]
 pub mod plot;
 mod read;
+#[cfg(feature = "tester")]
+pub mod redaction;
 pub mod shiviz;
 pub mod stats;
 mod writer;

@@ -7,7 +7,6 @@ mod inheritance;
 mod layout;
 mod limits;
 mod node_files;
-mod secrets;
 mod sharing;
 pub(crate) mod temporary;
 
@@ -168,8 +167,8 @@ impl Blueprint {
         self.servers.iter().any(|server| server.client.is_some())
     }
 
-    /// All commands, files and variables.
-    pub fn texts(&self) -> impl Iterator<Item = &str> {
+    /// All commands, except those that an image supplies.
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
         let own = self.servers.iter().flat_map(|it| {
             let optional = [&it.setup, &it.ready, &it.client].into_iter().flatten();
             it.run
@@ -178,9 +177,13 @@ impl Blueprint {
                 .chain(optional)
                 .chain(it.custom.iter().flat_map(Custom::commands))
         });
+        own.chain(&self.test_hosts.commands).chain(self.containers.commands.values())
+    }
+
+    /// All commands, files and variables.
+    pub fn texts(&self) -> impl Iterator<Item = &str> {
         let files = self.servers.iter().flat_map(|server| server.files.values());
-        own.chain(&self.test_hosts.commands)
-            .chain(self.containers.commands.values())
+        self.commands()
             .flat_map(|command| command.env.values().chain([&command.text]))
             .chain(files)
             .map(String::as_str)

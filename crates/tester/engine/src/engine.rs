@@ -73,6 +73,7 @@ pub struct Engine {
     debuggers: Debuggers,
     stop: Option<Stop>,
     steps: u64,
+    busy_time: Duration,
     is_watching: bool,
     /// By time, and then by sequence number.
     events: SortedMap<(Time, u64), (u32, Event)>,
@@ -164,6 +165,7 @@ impl Engine {
             debuggers: Debuggers::default(),
             stop: None,
             steps: 0,
+            busy_time: Duration::ZERO,
             is_watching: false,
             events: SortedMap::new(),
             sequence: 0,
@@ -373,8 +375,13 @@ impl Engine {
     }
 
     /// The cost of the run so far, in steps.
-    pub(crate) fn work(&self) -> u64 {
+    pub fn work(&self) -> u64 {
         self.steps + START_STEPS * self.digests.len() as u64
+    }
+
+    /// The virtual time that those steps have taken, which grows with the number of their system calls.
+    pub fn busy_time(&self) -> Duration {
+        self.busy_time
     }
 
     pub(crate) fn set_steps_max(&mut self, steps: u64) {
@@ -448,6 +455,7 @@ impl Engine {
         }
         let process = self.running.get_mut(&host).expect("it has just taken a step");
         let end = whole_microseconds(step.now_ns).max(self.now);
+        self.busy_time += end.since(self.now);
         (process.due, process.free_at) = (step.deadline_ns.map(whole_microseconds), end);
         self.digests[process.number] = step.digest;
         self.holds.count = step.hold_count;

@@ -97,7 +97,8 @@ fn test(args: &TestArgs, seed: u64, is_last: bool, stop: &AtomicBool) -> anyhow:
             Reports::in_logs(store.logs(), args.sanitizers).context("cannot read the nodes' logs")?;
         report.add_sanitizers(&reports);
         store.write(&run, &report)?;
-        report::print(&report, &run, store.folder())?;
+        store.results.redact(&[])?;
+        report::print(&report, &run, &store.results)?;
     } else if is_last || report.validity != Validity::Valid {
         store.end_trace()?;
         report::print_for_grader(&report, &run, None)?;

@@ -3,13 +3,14 @@
 //! A subject executes a [`Case`], and returns a [`Recording`] with its [`Tape`] and the verdict of its
 //! [`Report`]. A [`Session`] runs many cases: [`Seeds`] and their crash points, the attempts at shrinking a
 //! failure, and the one run that a person [`Visit`]s. A [`RunHash`] recognises a run on another machine, and
-//! [`Results`] is its folder.
+//! [`Results`] is its folder in the [`store`]. A [`Budget`] limits a search by counted work.
 //!
 //! This crate knows no workload, no cluster and no suite. A subject says which [`Choices`] it has, and the
 //! search varies and mentions only those.
 //!
 //! **Invariant.** A run is reported as repeatable only after a second run has produced the same transcript.
 
+mod budget;
 mod case;
 mod process;
 mod progress;
@@ -19,12 +20,14 @@ mod report;
 mod results;
 mod scratch;
 mod session;
+mod store;
 mod subject;
 mod tape;
 mod visit;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub use self::budget::{Budget, work_of};
 pub use self::case::{CHOSEN_CRASH, Case, Choices, Happened, Numbers, Selection};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
 pub use self::progress::{Pace, progress_bar, real_now};
@@ -40,6 +43,7 @@ pub use self::scratch::Scratch;
 pub use self::session::measuring::{Measured, Reached};
 pub use self::session::seeds::{Found, Seeds, Shard};
 pub use self::session::{Recorded, Session, Settings};
+pub use self::store::unique_number;
 pub use self::subject::{Subject, Trial};
 pub use self::tape::{Entry, Tape};
 pub use self::visit::{Agent, DebugArgs, NEEDS_ONE_RUN, STOP_FOLDER, Site, Visit};

@@ -93,7 +93,7 @@ pub(crate) fn is_past(deadline: Option<Instant>) -> bool {
     deadline.is_some_and(|deadline| deadline <= real_now())
 }
 
-#[expect(clippy::disallowed_methods, reason = "progress and the limit on shrinking are in real time")]
+#[expect(clippy::disallowed_methods, reason = "progress and --budget are in real time")]
 pub fn real_now() -> Instant {
     Instant::now()
 }

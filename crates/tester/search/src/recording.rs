@@ -6,6 +6,7 @@ pub(crate) mod transcript;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use ovid_agent::text::plural;
@@ -34,6 +35,8 @@ pub struct Recording<E> {
     pub is_complete: bool,
     /// Whether the run has continued from a snapshot.
     pub is_restored: bool,
+    /// Its [`work_of`](crate::work_of), without a start that runs can share.
+    pub work: Duration,
     pub validity: Validity,
     pub symptom: Option<Symptom>,
     pub happened: Happened,
@@ -91,6 +94,7 @@ impl<E> Recording<E> {
             began: Time::ZERO,
             is_complete: !report.is_interrupted,
             is_restored: false,
+            work: Duration::ZERO,
             validity: report.validity,
             symptom: Symptom::of(report),
             happened: Happened::default(),

@@ -60,6 +60,13 @@ impl RunHash {
         self
     }
 
+    /// Without the conditions that describe the machine or the shell.
+    #[must_use]
+    pub fn portable(mut self) -> Self {
+        self.conditions.truncate(PORTABLE);
+        self
+    }
+
     /// The hash alone.
     pub fn run(&self) -> u64 {
         self.run
@@ -147,6 +154,8 @@ const CONDITIONS: [&str; 11] = [
     "the date",
     "the limits of `ulimit`",
 ];
-/// The place of that condition. Every hash has the earlier ones.
+/// So many conditions are the same for every user of a project.
+const PORTABLE: usize = 2;
+/// The place of the images. Every hash has the earlier ones.
 const IMAGES: usize = 7;
 const FILE_BYTES_MAX: u64 = 128 << 10;

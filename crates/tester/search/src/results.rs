@@ -1,25 +1,38 @@
 //! The folder with the results of the run that is shown.
 
+mod redacting;
+
 use std::fs::{self, File};
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use ovid_trace::redaction::Redaction;
 use ovid_trace::{History, Trace, page};
 
 use crate::report::Report;
+use crate::store::{self, Lease};
 
 pub struct Results {
     folder: PathBuf,
     /// Empty unless the run can be repeated.
     replay_command: String,
+    pub redaction: Redaction,
+    _lease: Lease,
 }
 
 impl Results {
-    /// Makes a new folder among those with this `title`, and points the link `latest` to it.
-    pub fn create(store: &Path, title: &str) -> anyhow::Result<Self> {
-        let runs = store.join(title);
-        let folder = new_folder(&runs)?;
+    /// Makes a new folder among those with this `title`, and points the link `latest` to it. Old results make
+    /// room for it, except those that the other `shards` may have written.
+    pub fn create(store: &Path, title: &str, shards: u32, redaction: Redaction) -> anyhow::Result<Self> {
+        store::remove_abandoned(store);
+        store::prune(store, shards.saturating_sub(1) as usize);
+        let (runs, now) = (store.join(title), jiff::Zoned::now().strftime(store::TIME_FORMAT).to_string());
+        let names = [now.clone()].into_iter().chain((2..u32::MAX).map(|number| format!("{now}-{number}")));
+        let lease = Lease::new(&runs, names)
+            .with_context(|| format!("cannot create a folder in {}", runs.display()))?;
+        let folder = &lease.folder;
+        store::ignore_link_in_git(store);
         fs::create_dir(folder.join("node-logs"))?;
         let latest = store.join("latest");
         // Replace the `latest` symlink of a previous run. If `latest` is not a symlink, it is left alone and
@@ -36,7 +49,7 @@ impl Results {
         }
         // The path must be absolute, because nodes run in their own working directories.
         let folder = fs::canonicalize(folder)?;
-        Ok(Self { folder, replay_command: String::new() })
+        Ok(Self { folder, replay_command: String::new(), redaction, _lease: lease })
     }
 
     /// Whether a folder is the store of some test.
@@ -50,17 +63,28 @@ impl Results {
 
     /// Lets each event of the pages offer this command with its `--stop-at`.
     pub fn set_replay_command(&mut self, command: &str) {
-        command.clone_into(&mut self.replay_command);
+        self.replay_command = self.redaction.text(command).into_owned();
     }
 
     /// Draws a trace into the results folder, and returns the path of the page.
-    pub fn write_page(&self, name: &str, trace: Trace, report: &Report) -> anyhow::Result<PathBuf> {
+    pub fn write_page(&self, name: &str, mut trace: Trace, report: &Report) -> anyhow::Result<PathBuf> {
+        assert!(REDACTED.contains(&name));
+        for event in &mut trace.events {
+            self.redaction.event(event);
+        }
+        let title = self.redaction.text(&report.title);
         let (path, history) = (self.folder.join(name), History::of(trace));
         File::create(&path)
             .map(BufWriter::new)
-            .and_then(|file| page::write_replayable(&history, &report.title, &self.replay_command, file))
+            .and_then(|file| page::write_replayable(&history, &title, &self.replay_command, file))
             .with_context(|| format!("cannot write {}", path.display()))?;
         Ok(path)
+    }
+
+    /// Call this when all files have been written. Those that are named `done` need no redaction.
+    pub fn redact(&self, done: &[&str]) -> anyhow::Result<()> {
+        redacting::folder(&self.redaction, &self.folder, &[&REDACTED, done].concat())
+            .with_context(|| format!("cannot hide the credentials in {}", self.folder.display()))
     }
 
     /// Writes the verdict, and removes the nodes' working directories if they are empty, as most are.
@@ -74,19 +98,5 @@ impl Results {
     }
 }
 
-/// Creates a folder named after the current time, with a numeric suffix if several runs start in one second.
-fn new_folder(runs: &Path) -> anyhow::Result<PathBuf> {
-    fs::create_dir_all(runs).with_context(|| format!("cannot create {}", runs.display()))?;
-    let now = jiff::Zoned::now().strftime("%Y%m%dT%H%M%S").to_string();
-    for number in 1.. {
-        let name = if number == 1 { now.clone() } else { format!("{now}-{number}") };
-        match fs::create_dir(runs.join(&name)) {
-            Ok(()) => return Ok(runs.join(name)),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => {
-                return Err(error).with_context(|| format!("cannot create {}", runs.join(name).display()));
-            }
-        }
-    }
-    unreachable!("some number is free")
-}
+/// These are redacted when they are written.
+const REDACTED: [&str; 2] = ["failure.html", "messages.html"];

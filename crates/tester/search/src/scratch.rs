@@ -5,25 +5,36 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-/// Dropping it removes the folder.
-pub struct Scratch(PathBuf);
+use crate::store::{self, Lease};
+
+/// Dropping it removes the folder. If the command is killed, the next one does.
+pub struct Scratch {
+    folder: PathBuf,
+    lease: Option<Lease>,
+}
 
 impl Scratch {
     pub fn new(store: &Path) -> anyhow::Result<Self> {
-        let folder = store.join(format!(".running-{}", std::process::id()));
-        // A process with the same id may have been killed before it could remove its folder.
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        Ok(Self(folder))
+        store::remove_abandoned(store);
+        let names = (store::unique_number()..).map(|number| format!("{}{number}", store::RUNNING));
+        let lease = Lease::new(store, names)
+            .with_context(|| format!("cannot create a folder in {}", store.display()))?;
+        Ok(Self { folder: lease.folder.clone(), lease: Some(lease) })
     }
 
     pub fn path(&self) -> &Path {
-        &self.0
+        &self.folder
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+        // The lock goes last, so that another command can finish this work. NFS cannot remove an open file.
+        let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        entries
+            .filter(|it| it.file_type().is_ok_and(|it| it.is_dir()))
+            .for_each(|it| store::remove_tree(&it.path()));
+        self.lease = None;
+        store::remove_tree(&self.folder);
     }
 }

@@ -15,9 +15,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use indicatif::ProgressBar;
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
@@ -25,9 +26,10 @@ use ovid_engine::RewindError;
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
 
 use self::measuring::{Measured, Measurement};
+use crate::budget::Budget;
 use crate::case::{Case, Selection};
 use crate::lock;
-use crate::progress::{Pace, ProgressLog, is_past, progress_bar, real_now};
+use crate::progress::{Pace, ProgressLog, progress_bar, real_now};
 use crate::recording::Recording;
 use crate::scratch::Scratch;
 use crate::subject::{Subject, Trial};
@@ -47,7 +49,7 @@ pub struct Settings {
     pub time_limit_s: u64,
     pub selection: Selection,
     pub holds: Option<u64>,
-    /// In real time.
+    /// In seconds of work; see [`Budget`].
     pub shrink_limit: Duration,
     pub logs_calls: bool,
     /// Whether progress is shown in lines where there is no terminal for a bar.
@@ -135,20 +137,18 @@ impl<'a, S: Subject> Session<'a, S> {
         }
     }
 
-    /// Runs the cases `0..count`, and returns the first one that satisfies `is_wanted`. At `deadline`, the
-    /// unfinished runs are abandoned.
+    /// Runs the cases `0..count`, and returns the first one that satisfies `is_wanted`.
     pub fn first_of(
         &self,
         count: usize,
         case: impl Fn(usize) -> Case + Sync,
         is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
         bar: &ProgressBar,
-        deadline: Option<Instant>,
     ) -> anyhow::Result<Option<(usize, Recorded<S>)>> {
         let found = Mutex::new(None);
         let end = AtomicUsize::new(count);
         self.in_parallel(&end, |place| {
-            let is_needed = || place < end.load(Ordering::Relaxed) && !is_past(deadline);
+            let is_needed = || place < end.load(Ordering::Relaxed);
             let recording = self.record(&case(place), Mode::Shared, bar, is_needed)?;
             if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
                 let mut found = lock(&found);
@@ -159,6 +159,44 @@ impl<'a, S: Subject> Session<'a, S> {
             Ok(())
         })?;
         Ok(found.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Like [`Self::first_of`], but the run that spends the `budget` is the last. Also returns the number of
+    /// runs that count: those that a single thread would have made.
+    pub fn first_within(
+        &self,
+        budget: &mut Budget,
+        count: usize,
+        case: impl Fn(usize) -> Case + Sync,
+        is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<(usize, Option<Recorded<S>>)> {
+        let (runs, initial) = (Mutex::new(SortedMap::new()), *budget);
+        let is_last = |place: usize, run: &Recorded<S>| {
+            let (is_wanted, mut runs) = (is_wanted(place, run), lock(&runs));
+            runs.insert(place, (run.work, is_wanted));
+            is_wanted || runs.range(..=place).fold(initial, |left, (_, it)| left.after(it.0)).is_spent()
+        };
+        let last = self.first_of(if initial.is_spent() { 0 } else { count }, case, is_last, bar)?;
+        let mut counted = 0;
+        for &(work, is_wanted) in lock(&runs).values() {
+            (*budget, counted) = (budget.after(work), counted + 1);
+            if is_wanted {
+                let (place, run) = last.expect("a wanted run ends the search");
+                assert_eq!(place + 1, counted, "the runs before it have not spent the budget");
+                return Ok((counted, Some(run)));
+            } else if budget.is_spent() {
+                break;
+            }
+        }
+        Ok((counted, None))
+    }
+
+    /// The budget for finding the hold that explains a failure, and for describing the failure to be saved.
+    /// These take few runs, and their result is useless if they end early, so a small limit does not apply.
+    pub fn budget_for_explaining(&self) -> Budget {
+        let limit = self.settings.shrink_limit;
+        Budget::new(if limit.is_zero() { limit } else { limit.max(EXPLAINING_WORK_MIN) })
     }
 
     /// Runs one more case from within [`Self::first_of`], with the snapshots of the calling thread.
@@ -298,3 +336,5 @@ impl<S: Subject> Drop for Session<'_, S> {
         self.forget_snapshots();
     }
 }
+
+const EXPLAINING_WORK_MIN: Duration = Duration::from_secs(60);

@@ -44,6 +44,7 @@ impl Subject for Model {
         run.happened.requests = requests.map(timed).collect();
         let faults = (1..=2).filter(|&it| self.choices.faults && case.selection.keeps_fault(it));
         run.happened.faults = faults.map(timed).collect();
+        run.work = Duration::from_secs(100 * run.happened.requests.len() as u64);
         run.crash_points = if case.crash_point.is_none() { vec![30, 10, 20] } else { Vec::new() };
         run.crash_points_tried = usize::from(case.crash_point.is_some());
         Ok(run)
@@ -62,7 +63,7 @@ fn with_session<T>(
     work: impl Fn(&Session<'_, Model>) -> T,
 ) -> T {
     let (store, stop) = (tempfile::tempdir().unwrap(), Arc::default());
-    let shrink_limit = Duration::from_secs(3600);
+    let shrink_limit = Duration::from_secs(360_000);
     let settings =
         Settings { jobs: jobs.try_into().ok(), time_limit_s: 10, shrink_limit, ..Settings::default() };
     let model = Model { choices, fails, cases: Mutex::default() };
@@ -112,9 +113,9 @@ fn shards_take_turns_with_the_seeds() {
 }
 
 #[test]
-fn a_spent_budget_ends_the_search_after_one_seed() {
+fn a_spent_budget_ends_the_search_after_one_whole_seed() {
     let seeds = Seeds { budget: Some(Duration::ZERO), crash_points_max: 3, ..Seeds::new(1, 20) };
-    assert_eq!(search(seeds, false, |_| false).0, [(1, true, 0)]);
+    assert_eq!(search(seeds, false, |_| false).0, [(1, true, 3)]);
 }
 
 #[test]
@@ -156,4 +157,30 @@ fn shrinking_varies_and_mentions_only_the_choices_of_the_subject() {
     assert!(case.selection.faults.is_none());
     let (text, case, runs) = shrink(Choices { requests: false, faults: false }, |_| true);
     assert_eq!((text, case.time_limit_s, runs), (None, 10, 0));
+}
+
+#[test]
+fn a_budget_counts_the_work_that_one_thread_would_do() {
+    for jobs in [1, 2, 7] {
+        with_session(
+            jobs,
+            Choices::ALL,
+            |_| false,
+            |session| {
+                let (bar, case) =
+                    (indicatif::ProgressBar::hidden(), |place: usize| session.case(place as u64));
+                // A run takes 1000 seconds of work.
+                let within = |seconds, wanted| {
+                    let mut budget = Budget::new(Duration::from_secs(seconds));
+                    let found = session.first_within(&mut budget, 20, case, |place, _| place == wanted, &bar);
+                    found.map(|(count, run)| (count, run.is_some(), budget.is_spent())).unwrap()
+                };
+                assert_eq!(within(0, 0), (0, false, true));
+                assert_eq!(within(2500, 1), (2, true, false));
+                assert_eq!(within(2500, 2), (3, true, true));
+                assert_eq!(within(2500, 3), (3, false, true));
+                assert_eq!(within(99_000, 20), (20, false, false));
+            },
+        );
+    }
 }

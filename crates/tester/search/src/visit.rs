@@ -152,6 +152,9 @@ impl Visit {
     pub fn look(&self, engine: &mut Engine) -> anyhow::Result<bool> {
         let folder = &self.look.folder;
         clear(folder).with_context(|| format!("cannot prepare {}", folder.display()))?;
+        if !self.site.is_for_grader {
+            crate::store::ignore_in_git(folder)?;
+        }
         let sight = engine.look(&self.look, self.site.console().as_ref(), &self.cancel);
         if !self.site.is_for_grader {
             print_result(&format!("{}\nFiles: {}", sight.text, folder.display()))?;

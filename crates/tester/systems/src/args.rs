@@ -89,7 +89,8 @@ pub struct SystemArgs {
     /// Compose project without a test]
     #[arg(long, value_name = "COUNT", help_heading = "The search")]
     pub(crate) crash_points: Option<usize>,
-    /// The real time to spend on shrinking a failure, in seconds [default: 60, or 0 for one seed]
+    /// The counted work to spend on shrinking a failure, in seconds of an ordinary core [default: 60, or 0
+    /// for one seed]
     #[arg(long, value_name = "SECONDS", help_heading = "The search")]
     pub(crate) shrink_limit: Option<u32>,
     /// Write a JSON report

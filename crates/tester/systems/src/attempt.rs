@@ -72,7 +72,7 @@ impl Attempt {
             let trigger = trigger.as_ref()?;
             Some((fault.number, Watch::new(trigger, &self.peers(system, trigger.host), self.tolerance)))
         });
-        let mut trail = Trail::watching(watches.collect());
+        let mut trail = Trail::new(system.redaction.clone(), watches.collect());
         trail.fired.extend(self.skews.iter().map(|it| it.number));
         trail
     }

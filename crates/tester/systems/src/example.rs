@@ -16,6 +16,7 @@ pub(crate) fn init(files: &[(&str, &[u8])], name: Option<&str>, file: &Path) -> 
         return write_example(files, name.unwrap_or("register"), file);
     };
     let (text, suite) = implied::with_suite(&compose);
+    // The file only names the project, whose variables Compose resolves in each run.
     File::create_new(file)
         .and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes()))
         .with_context(|| format!("cannot write {}", file.display()))?;

@@ -33,6 +33,7 @@ use ovid_images::compose::Project;
 use ovid_maelstrom::options::Options;
 use ovid_search::{Choices, LONGEST_HOLD};
 use ovid_shell::Command;
+use ovid_trace::redaction::Redaction;
 
 use self::fleet::Fleet;
 pub(crate) use self::services::Permissions;
@@ -67,6 +68,8 @@ pub(crate) struct System {
     pub(crate) needs_tracking: AtomicBool,
     /// A hash of the file.
     pub(crate) digest: u64,
+    /// For all that is printed or written about it. See [`crate::secrets`].
+    pub(crate) redaction: Redaction,
 }
 
 /// The servers of one `[servers]` table.
@@ -244,6 +247,7 @@ impl System {
             has_date: top.get("date").is_some(),
             needs_tracking: AtomicBool::new(false),
             digest,
+            redaction: Redaction::default(),
         };
         system.check_faults_of_services(&top)?;
         system.check_custom_faults(&top)?;

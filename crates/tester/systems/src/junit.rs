@@ -5,10 +5,11 @@ use std::fmt::{self, Display, Formatter};
 use ovid_agent::text::printable;
 use ovid_checkers::history::Validity;
 use ovid_maelstrom::results::html::escape;
+use ovid_trace::redaction::Redaction;
 
-pub(crate) struct Report<'a> {
+pub(crate) struct Report {
     /// The `classname` of every case.
-    pub(crate) class: &'a str,
+    pub(crate) class: String,
     pub(crate) suites: Vec<Suite>,
 }
 
@@ -43,7 +44,23 @@ impl From<Validity> for Status {
     }
 }
 
-impl Display for Report<'_> {
+impl Report {
+    pub(crate) fn redacted(mut self, redaction: &Redaction) -> Self {
+        let hide = |text: &mut String| *text = redaction.text(text).into_owned();
+        hide(&mut self.class);
+        for suite in &mut self.suites {
+            hide(&mut suite.name);
+            suite
+                .cases
+                .iter_mut()
+                .flat_map(|it| [&mut it.name, &mut it.message, &mut it.details])
+                .for_each(hide);
+        }
+        self
+    }
+}
+
+impl Display for Report {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         writeln!(out, "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>")?;
         for Suite { name, cases } in &self.suites {
@@ -57,7 +74,7 @@ impl Display for Report<'_> {
                 cases.len()
             )?;
             for case in cases {
-                case.write(self.class, out)?;
+                case.write(&self.class, out)?;
             }
             writeln!(out, "</testsuite>")?;
         }

@@ -8,6 +8,7 @@
 //! outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
 //! [`reports`] present the outcome, with the command for its [`replay`] and the tests whose failures are
 //! [`steady`], and the [`coverage`] of the seeds. A suite can also run on [`linux`] itself.
+//! None of them shows the test's [`secrets`].
 
 mod args;
 mod attempt;
@@ -29,6 +30,7 @@ mod reports;
 mod results;
 mod run;
 mod saved;
+mod secrets;
 mod steady;
 mod template;
 mod watchers;
@@ -58,8 +60,19 @@ use self::steady::Steady;
 /// `files` are the embedded files with their paths in the repository.
 pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCode> {
     env_logger::try_init().ok();
-    let args = &args.resolved();
-    let result = if let Some(flag) = args.debugging.flag() {
+    let mut args = args.resolved();
+    let result = secrets::restore_command(&mut args).and_then(|()| dispatch(&args, files));
+    // Status 1 must mean that the system is wrong.
+    Ok(ovid_search::exit_code(result.unwrap_or_else(|error| {
+        reports::tell_grader(&args, &error);
+        let error = secrets::redact_error(&secrets::redaction(&args, None), error);
+        ovid_agent::text::print_note(&ovid_agent::text::printable(&format!("ovid: {error:#}"), "\n\t"));
+        Validity::Unknown
+    })))
+}
+
+fn dispatch(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<Validity> {
+    if let Some(flag) = args.debugging.flag() {
         debugging::test(args, flag).map(|()| Validity::Unknown)
     } else if args.init {
         example::init(files, args.example.as_deref(), &args.file).map(|()| Validity::Valid)
@@ -84,17 +97,13 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
             let result = if args.merge.is_empty() {
                 with_session(args, run_seeds)
             } else {
-                Outcome::merge(&args.merge).and_then(|mut it| it.publish(args).map(|()| it.validity()))
+                let redaction = secrets::redaction(args, None);
+                Outcome::merge(&args.merge)
+                    .and_then(|mut it| it.publish(args, redaction).map(|()| it.validity()))
             };
             result.inspect_err(|error| reports::write_error(args, error))
         })
-    };
-    // Status 1 must mean that the system is wrong.
-    Ok(ovid_search::exit_code(result.unwrap_or_else(|error| {
-        reports::tell_grader(args, &error);
-        ovid_agent::text::print_note(&ovid_agent::text::printable(&format!("ovid: {error:#}"), "\n\t"));
-        Validity::Unknown
-    })))
+    }
 }
 
 /// A system that has been read and built.
@@ -112,6 +121,7 @@ fn prepare(args: &SystemArgs) -> anyhow::Result<Prepared> {
         ovid_search::watch_time_limit()?;
     }
     let (mut system, stop) = (args.system()?, ovid_search::stop_on_signals()?);
+    secrets::attach(args, &mut system)?;
     let (scratch, base) = (Scratch::new(&args.store)?, parent(&args.file).canonicalize()?);
     ovid_suites::build(system.test.build.as_ref(), &base)?;
     if let Some(suite) = &mut system.test.suite {
@@ -126,7 +136,10 @@ fn with_session<T>(
 ) -> anyhow::Result<T> {
     let Prepared { mut system, scratch, stop, .. } = prepare(args)?;
     folders::attach(args, &mut system, scratch.path())?;
-    work(args, &Session::new(args.settings(&system), &system, scratch, &stop)?)
+    let mut args = args.clone();
+    args.tests = secrets::restored(&system.redaction, &args.tests)?;
+    let session = Session::new(args.settings(&system), &system, scratch, &stop)?;
+    work(&args, &session).map_err(|error| secrets::redact_error(&system.redaction, error))
 }
 
 /// Also publishes the outcome.
@@ -187,7 +200,7 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         let runs = (recording, repeated.as_ref());
         outcome.shown = Some(results::write(args, session, runs, remarks.into_iter(), &outcome.gaps())?);
     }
-    outcome.publish(args)?;
+    outcome.publish(args, system.redaction.clone())?;
     session.visit_breakpoints(with_breakpoint, args.for_grader);
     Ok(outcome.validity())
 }

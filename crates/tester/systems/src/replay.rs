@@ -1,9 +1,9 @@
 //! The command that repeats a run, and the check that it has done so.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use ovid_agent::sorted::SortedSet;
-use ovid_search::{Case, RunHash, digest_of_files, earlier_transcript};
+use ovid_search::{Case, Results, RunHash, digest_of_files, earlier_transcript};
 use ovid_shell::quoted;
 
 use crate::args::SystemArgs;
@@ -92,8 +92,16 @@ pub(crate) fn first_different_line(
     args: &SystemArgs,
     command: &str,
     recording: &Recording,
-    results: &Path,
+    results: &Results,
 ) -> Option<String> {
-    let (folder, transcript) = earlier_transcript(results, &header(command, args.hash.as_ref()?.run()))?;
-    Some(format!("The other run is in {}. {}", folder.display(), recording.difference_from(&transcript)?))
+    let (folder, transcript) = earlier_transcript(
+        results.folder(),
+        &header(command, args.hash.as_ref()?.run()),
+        &results.redaction,
+    )?;
+    Some(format!(
+        "The other run is in {}. {}",
+        folder.display(),
+        recording.difference_from(&transcript, &results.redaction)?
+    ))
 }

@@ -18,6 +18,7 @@ use ovid_images::image::Digests;
 use ovid_search::{Choices, Shard, leak_notes, table, verdict_word};
 use ovid_suites::totals::{self, Sample, Verdict};
 use ovid_suites::{Catalog, Detail, PackedTests};
+use ovid_trace::redaction::{Format, Redaction};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -29,6 +30,7 @@ use crate::junit::{self, Status};
 use crate::results::Shown;
 use crate::run::Recording;
 use crate::saved::Check;
+use crate::secrets;
 use crate::steady::Steady;
 
 #[derive(Serialize, Deserialize)]
@@ -160,7 +162,10 @@ pub(crate) fn write_error(args: &SystemArgs, error: &anyhow::Error) {
     let cases = vec![junit::Case { name: "start".to_owned(), status: Status::Error, message, details }];
     let suites = vec![junit::Suite { name: title.clone(), cases }];
     // The error itself is printed anyway.
-    let _ = fs::write(path, junit::Report { class: &title, suites }.to_string());
+    let _ = fs::write(
+        path,
+        junit::Report { class: title, suites }.redacted(&secrets::redaction(args, None)).to_string(),
+    );
 }
 
 /// Gives the grader a report with only an error. Without one, it shows our standard error.
@@ -279,7 +284,7 @@ impl Outcome {
         gaps.chain(self.saved.iter().filter_map(Check::gap)).collect()
     }
 
-    pub(crate) fn publish(&mut self, args: &SystemArgs) -> anyhow::Result<()> {
+    pub(crate) fn publish(&mut self, args: &SystemArgs, mut redaction: Redaction) -> anyhow::Result<()> {
         if let Some(path) = &args.coverage {
             let reach = self.coverage.as_ref().filter(|it| it.is_whole());
             let reach = reach.context("--coverage needs the reports of shards that have all run with it")?;
@@ -288,11 +293,17 @@ impl Outcome {
             reach.forget_files();
         }
         let tests = self.tests();
+        for test in &tests {
+            redaction.except_name(&test.name);
+        }
         if let Some(path) = &args.json {
-            write_file(path, |file| json::write(self, &tests, file))?;
+            write_file(path, |file| {
+                let mut writer = redaction.writer(Format::Json, file);
+                json::write(self, &tests, &mut writer).and_then(|()| writer.finish())
+            })?;
         }
         if let Some(path) = &args.junit {
-            write_file(path, |file| write!(file, "{}", self.junit(&tests)))?;
+            write_file(path, |file| write!(file, "{}", self.junit(&tests).redacted(&redaction)))?;
         }
         let lines = [
             self.verdict(),
@@ -307,7 +318,7 @@ impl Outcome {
             self.last_line(),
         ]
         .concat();
-        Ok(print_result(&printable(&lines.join("\n"), "\n"))?)
+        Ok(print_result(&printable(&secrets::for_terminal(redaction, args).text(&lines.join("\n")), "\n"))?)
     }
 
     fn tests(&self) -> Vec<totals::Total<'_>> {

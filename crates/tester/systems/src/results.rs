@@ -16,6 +16,7 @@ use ovid_maelstrom::run::{FinalReads, Run};
 use ovid_maelstrom::workload::Tally;
 use ovid_search::{Report, Results, repeatability};
 use ovid_trace::capture::{self, Story};
+use ovid_trace::redaction::Redaction;
 use ovid_trace::{Event, History, Trace, page};
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +41,7 @@ pub(crate) struct Shown {
     /// What only the grader needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     run: Option<serde_json::Value>,
-    /// All of it, for people.
+    /// All of it, for people. Like the rest, it is redacted when it is published.
     pub(crate) text: String,
 }
 
@@ -62,24 +63,30 @@ pub(crate) fn write(
     lines.extend((!faults.is_empty()).then(|| format!("\nFaults:\n  {}", faults.join("\n  "))));
     lines.extend(failed_calls(session, recording)?.map(|calls| format!("\n{calls}")));
     let different_call = session.first_different_call(recording, repeated)?;
+    let mut redaction = session.subject.redaction.clone();
+    for test in &recording.evidence.tests {
+        redaction.except_name(&test.name);
+    }
     let explanation = lines.join("\n");
-    let explanation = if args.for_grader { explanation } else { capture::hide_credentials(&explanation) };
 
     let title = session.subject.workload.as_ref().map_or("test".to_owned(), |it| it.workload.title());
-    let mut store = Results::create(&args.store, &title)?;
+    let mut store = Results::create(&args.store, &title, args.shard.count, redaction.clone())?;
     let (results, command) =
         (store.folder().to_owned(), replay::command(args, session.subject, &recording.case));
     let replay = replay::of(args, session.subject, recording);
     if !args.for_grader {
         store.set_replay_command(&replay);
     }
-    let application = convert(args, &recording.folder).context("cannot convert the record of the run")?;
+    let application =
+        convert(args, &recording.folder, &redaction).context("cannot convert the record of the run")?;
     let mut events = collect_files(&recording.folder, &results)?;
 
     store.finish(&report)?;
     files::write(&results, run.as_ref(), &report, &Faults::of(&events))?;
     write_digests(session, &results).context("cannot write images.json")?;
     recording.write_transcript(&results, &replay::header(&command, recording.hash))?;
+    let call_log = args.syscall_log.then(|| recording.move_call_log(&results)).transpose()?;
+    store.redact(&["trace.jsonl", "log.txt"])?;
     Scene {
         system: session.subject,
         workload: run.as_ref(),
@@ -89,7 +96,7 @@ pub(crate) fn write(
     .mark(&report, &explanation);
     let name = if report.validity == Validity::Valid { "messages.html" } else { "failure.html" };
     let page = match application {
-        Some(it) => write_story(results.join(name), events, it, &report, &replay)?,
+        Some(it) => write_story(results.join(name), events, it, (&report, &replay), &redaction)?,
         None => store.write_page(name, Trace::new(events), &report)?,
     };
 
@@ -102,13 +109,11 @@ pub(crate) fn write(
     );
     lines.extend(remarks);
     lines.push(format!("Messages and logs: {}", page.display()));
-    if args.syscall_log {
-        lines.push(recording.move_call_log(&results)?);
-    }
+    lines.extend(call_log);
     if recording.is_complete {
-        lines.extend(replay::first_different_line(args, &command, recording, &results));
+        lines.extend(replay::first_different_line(args, &command, recording, &store));
         lines.extend(recording.debugging_advice());
-        lines.extend(repeatability(recording, repeated, &replay));
+        lines.extend(repeatability(recording, repeated, &replay, &redaction));
         lines.extend(different_call);
     }
     Ok(Shown {
@@ -126,25 +131,29 @@ pub(crate) fn write(
 }
 
 /// The page of a lab has no story, and its trace follows the rules of the master.
-fn convert(args: &SystemArgs, folder: &Path) -> std::io::Result<Option<Story>> {
+fn convert(args: &SystemArgs, folder: &Path, redaction: &Redaction) -> std::io::Result<Option<Story>> {
     if args.for_grader {
         capture::convert(folder).map(|()| None)
     } else {
-        capture::convert_application(folder)
+        capture::convert_application(folder, redaction)
     }
 }
 
 fn write_story(
     path: PathBuf,
-    events: Vec<Event>,
+    mut events: Vec<Event>,
     mut story: Story,
-    report: &Report,
-    replay: &str,
+    (report, replay): (&Report, &str),
+    redaction: &Redaction,
 ) -> anyhow::Result<PathBuf> {
-    story.verdict = capture::hide_credentials(&report.verdict());
+    story.verdict = redaction.text(&report.verdict()).into_owned();
+    for event in &mut events {
+        redaction.event(event);
+    }
+    let [title, replay] = [&report.title, replay].map(|it| redaction.text(it));
     let history = History::of(Trace::new(events));
     File::create(&path)
-        .and_then(|file| page::write_story(&history, (&report.title, replay), &story, BufWriter::new(file)))
+        .and_then(|file| page::write_story(&history, (&title, &replay), &story, BufWriter::new(file)))
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(path)
 }

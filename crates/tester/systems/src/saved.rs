@@ -2,9 +2,10 @@
 //!
 //! A seed names a run of one program only. So a run leaves a [trail](crate::watchers::trail) of its hosts'
 //! steps, and a [`failure`] describes each of its faults by a [trigger](crate::watchers::trigger): the steps
-//! that the fault has followed. A hold is described by its line in the [`source`]. [`saving`] writes it in a
-//! [`format`](mod@format) for people, into a [`folder`] of the user's. Later commands [`search`] around it:
-//! each [`attempt`] injects the faults after similar steps, in another way. The result is a [`check`].
+//! that the fault has followed. A hold is described by its line in the [`source`], and by its [`sequel`].
+//! [`saving`] writes it in a [`format`](mod@format) for people, into a [`folder`] of the user's. Later
+//! commands [`search`] around it: each [`attempt`] injects the faults after similar steps, in another way.
+//! The result is a [`check`].
 //!
 //! **Invariants.**
 //! - An attempt depends only on the files and on its number, so one command repeats it.
@@ -19,12 +20,14 @@ mod folder;
 mod format;
 mod saving;
 mod search;
+mod sequel;
 mod source;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use ovid_agent::text::print_note;
+use ovid_checkers::history::Validity;
 use ovid_search::Case;
 use ovid_shell::quoted;
 
@@ -57,7 +60,9 @@ pub(crate) fn check_all(
     let provisional = if is_asked { Vec::new() } else { folder::provisional(&paths) };
     for path in paths {
         let is_provisional = provisional.contains(&path);
-        match folder::load(args, session.subject, &path).map(|it| it.and_then(|it| admit(args, it))) {
+        match folder::load(args, session.subject, &path)
+            .map(|it| it.and_then(|it| admit(args, session.subject, it)))
+        {
             Ok(Ok(failure)) => {
                 let (check, recurrence) = check_one(args, session, &failure)?;
                 checks.push(check.weighed(is_provisional));
@@ -138,9 +143,9 @@ fn chosen_files(args: &SystemArgs) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// A flag that limits the runs also leaves out the failures that need more.
-fn admit(args: &SystemArgs, failure: Failure) -> Result<Failure, folder::Omission> {
-    let lacks_test =
-        failure.test.as_ref().is_some_and(|it| !args.tests.is_empty() && !args.tests.contains(it));
+fn admit(args: &SystemArgs, system: &System, failure: Failure) -> Result<Failure, folder::Omission> {
+    let is_chosen = |name: &String| args.tests.iter().any(|it| system.redaction.name(it) == *name);
+    let lacks_test = failure.test.as_ref().is_some_and(|it| !args.tests.is_empty() && !is_chosen(it));
     let flags = [
         ("--test", lacks_test),
         ("--only-faults", args.only_faults.is_some() && !failure.faults.is_empty()),
@@ -161,6 +166,10 @@ fn check_one(
     loop {
         let found = search_around(session, failure, args.saved.attempts)?;
         let mut check = Check::of(session, failure, &found);
+        if check.valid == Validity::Valid {
+            let attempts = args.saved.attempts.unwrap_or(failure.attempts);
+            sequel::first_missed(session, failure, attempts)?.inspect(|line| check.note_missed(line));
+        }
         let Some(run) = found.failed else { return Ok((check, None)) };
         let repeated = session.repeat(&run.case)?;
         if !session.blame_snapshot(&run, repeated.as_ref())? {

@@ -2,7 +2,7 @@
 //! cannot be read without its request. What no decoder takes is left to `framing`.
 //!
 //! **Invariants.** The messages of a direction cover a prefix of its bytes without gaps. Every text passes
-//! through `credentials`, even if its message is incomplete.
+//! through `redaction`, even if its message is incomplete.
 
 mod http;
 #[cfg(feature = "tester")]

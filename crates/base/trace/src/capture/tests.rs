@@ -7,6 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
 
 use super::{convert, convert_application};
+use crate::redaction::Redaction;
 use crate::{History, Trace, page};
 
 #[test]
@@ -69,7 +70,7 @@ fn a_long_story_has_every_request_and_the_output_of_the_one_that_fails() {
     }
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("run.capture"), run.text).unwrap();
-    let story = convert_application(folder.path()).unwrap().unwrap();
+    let story = convert_application(folder.path(), &Redaction::default()).unwrap().unwrap();
     let data = json!(story);
     assert_eq!(data["exchanges"].as_array().unwrap().len(), COUNT);
     assert_eq!(data["kinds"], json!(["GET /orders/N", "HTTP 200", "HTTP 500"]));
@@ -90,7 +91,7 @@ fn the_story_accepts_any_run_and_leaves_the_log_as_it_is() {
             fs::write(folder.path().join("run.capture"), mixed_run(seed)).unwrap();
         }
         convert(folders[0].path()).unwrap();
-        convert_application(folders[1].path()).unwrap();
+        convert_application(folders[1].path(), &Redaction::default()).unwrap();
         let [lab, application] = folders.map(|folder| fs::read(folder.path().join("log.txt")).unwrap());
         assert_eq!(lab, application);
     }

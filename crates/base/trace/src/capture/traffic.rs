@@ -14,7 +14,8 @@ use super::message_text::describe;
 use super::protocols::{Channel, Protocol};
 use super::records::{Capture, Kind, Record};
 use super::story::Exchange;
-use super::{Subject, credentials, event, protocols, routes};
+use super::{Subject, event, protocols, routes};
+use crate::redaction::{Redaction, Source};
 use crate::{Event, What};
 
 pub(super) struct Observed {
@@ -33,6 +34,7 @@ pub(super) fn observe(
     capture: &Capture,
     subject: Subject,
     recorded: &SortedSet<(String, String)>,
+    redaction: &Redaction,
 ) -> Observed {
     let is_wanted =
         |from, to| recorded.is_empty() || !recorded.contains(&(capture.name(from), capture.name(to)));
@@ -56,7 +58,7 @@ pub(super) fn observe(
     let mut messages = traffic.messages();
     messages.retain(|message| is_wanted(message.ends.0, message.ends.1));
     messages.sort_by_key(|message| message.sent_ns);
-    label(&mut messages, subject);
+    label(&mut messages, subject, redaction);
     let (exchanges, kinds) = match subject {
         Subject::Application => exchanges::pair(&traffic, &messages, capture.finish_ns),
         Subject::Lab => Default::default(),
@@ -265,12 +267,13 @@ fn has_terminator(data: &[u8], frames: &[Frame], index: usize) -> bool {
         && matches!(data.get(end), Some(b'\n' | 0))
 }
 
-fn label(messages: &mut [Message<'_>], subject: Subject) {
+fn label(messages: &mut [Message<'_>], subject: Subject, redaction: &Redaction) {
     for message in messages.iter_mut() {
         let is_decoded = message.label.is_some();
-        let mut payload = Cow::from(message.payload);
-        if subject == Subject::Application && !is_decoded {
-            payload = credentials::mask(&payload).into();
+        let payload = if is_decoded { Cow::from(message.payload) } else { redaction.masked(message.payload) };
+        if let Some((kind, text)) = &mut message.label {
+            redaction.in_place(kind, Source::Message);
+            redaction.in_place(text, Source::Message);
         }
         (message.kind, message.text) = message.label.clone().unwrap_or_else(|| describe(&payload));
         if subject == Subject::Application

@@ -1,6 +1,5 @@
 //! The machine's folders with which the hosts start.
 
-use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -53,11 +52,6 @@ impl Folders {
         }
         let names = ALWAYS_INHERITED.into_iter().chain(self.kept_variables.iter().map(String::as_str));
         names.filter_map(|name| Some((name.into(), std::env::var_os(name)?))).collect()
-    }
-
-    /// A program's output without the passwords and tokens that it has inherited.
-    pub(crate) fn masked<'a>(&self, output: &'a [u8]) -> Cow<'a, [u8]> {
-        self.inheritance.as_ref().map_or(Cow::Borrowed(output), |it| it.secrets.mask(output))
     }
 }
 

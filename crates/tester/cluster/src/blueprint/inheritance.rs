@@ -10,14 +10,12 @@ use std::sync::Arc;
 use ovid_agent::sorted::SortedSet;
 use ovid_engine::Image;
 
-use super::secrets::Secrets;
 use super::temporary::{is_temporary, needed_temporary, temporary_entry, temporary_folders, temporary_paths};
 
 #[derive(Debug)]
 pub struct Inheritance {
     /// The folders that each host copies on writing, at their real paths. None is inside another.
     pub(crate) trees: Vec<(PathBuf, Image)>,
-    pub(crate) secrets: Secrets,
 }
 
 impl Inheritance {
@@ -48,7 +46,7 @@ impl Inheritance {
             Ok((top, image))
         };
         let trees = tops.into_iter().map(tree).collect::<io::Result<_>>()?;
-        Ok(Self { trees, secrets: Secrets::of(&variables) })
+        Ok(Self { trees })
     }
 }
 

@@ -57,9 +57,4 @@ impl Cluster<'_> {
     pub fn logs(&self, host: u32) -> [PathBuf; 2] {
         self.nodes[&host].logs(&self.folder)
     }
-
-    /// A text that a program has written, without the passwords and tokens that it has inherited.
-    pub fn masked(&self, text: &str) -> String {
-        String::from_utf8_lossy(&self.blueprint.folders().masked(text.as_bytes())).into_owned()
-    }
 }

@@ -132,9 +132,6 @@ impl Cluster<'_> {
         }
         let node = self.nodes.get_mut(&host).expect("it has run a program");
         let Some(process) = &mut node.process else { return Ok(()) };
-        let is_protocol = process.line.is_some() && stream == Stream::Out;
-        let masked = self.blueprint.folders().masked(bytes);
-        let bytes = if is_protocol { bytes } else { &masked };
         let had_report = self.seen.sanitizers.is_failure();
         self.seen.sanitizers.scan(
             &node.name,

@@ -160,7 +160,8 @@ pub(super) struct VirtualTimeArgs {
     /// The number of runs at a time [default: the number of CPUs]
     #[arg(long, value_name = "COUNT", requires = "virtual_time")]
     pub(super) jobs: Option<NonZeroUsize>,
-    /// The real time to spend on shrinking a failure, in seconds [default: 30, or 0 for one run with --seed]
+    /// The counted work to spend on shrinking a failure, in seconds of an ordinary core [default: 30, or 0
+    /// for one run with --seed]
     #[arg(long, value_name = "SECONDS", requires = "virtual_time")]
     pub(super) shrink_limit: Option<u32>,
     /// Send only the requests with these numbers, such as 3,7-9 or none. Shrinking prints this flag

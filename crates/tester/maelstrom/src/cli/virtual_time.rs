@@ -138,14 +138,16 @@ fn present(
     let replay = command::repeating(std::env::args_os(), session.subject.args, &recording.case, Some(&hash))?;
     store.results.set_replay_command(&replay);
     store.write(&run, &report)?;
-    let earlier = earlier_transcript(store.folder(), &command);
+    let redaction = &store.results.redaction;
+    let earlier = earlier_transcript(store.folder(), &command, redaction);
     recording.write_transcript(store.folder(), &command)?;
-    report::print(&report, &run, store.folder())?;
+    store.results.redact(&[])?;
+    report::print(&report, &run, &store.results)?;
     if recording.is_complete {
         lines.extend(recording.debugging_advice());
-        lines.extend(repeatability(recording, repeated, &replay));
+        lines.extend(repeatability(recording, repeated, &replay, redaction));
         lines.extend(different_call);
-        lines.extend(earlier.map(|(path, text)| match recording.difference_from(&text) {
+        lines.extend(earlier.map(|(path, text)| match recording.difference_from(&text, redaction) {
             None => format!("The earlier run in {} gave the same transcript.", path.display()),
             Some(difference) => format!(
                 "This run differs from the earlier one in {}, as expected if you changed the program. \
@@ -158,6 +160,9 @@ fn present(
         let page = store.results.write_page("failure.html", trace, &report)?;
         lines.push(format!("Messages and standard error: {}", page.display()));
     }
-    print_result(&printable(&lines.join("\n"), "\n"))?;
+    // The user has typed these words, and needs them all to repeat the run.
+    let mut redaction = redaction.clone();
+    redaction.except(&replay, &replay);
+    print_result(&printable(&redaction.text(&lines.join("\n")), "\n"))?;
     Ok(report.validity)
 }

@@ -1,12 +1,11 @@
 //! Judges a run of a workload, and prints the verdict with its statistics.
 
-use std::path::Path;
 use std::time::Duration;
 
 use ovid_agent::text::{plural, print_result, printable};
 use ovid_checkers::history::Validity;
 use ovid_checkers::workloads::quantiles;
-use ovid_search::{End, Report, figure_rows, format_statistic, table};
+use ovid_search::{End, Report, Results, figure_rows, format_statistic, table};
 use serde_json::{Map, Value, json};
 
 use crate::options::Options;
@@ -98,9 +97,13 @@ fn measure(run: &Run, times: &[Timed], work: Duration) -> Map<String, Value> {
     measured
 }
 
-pub(crate) fn print(report: &Report, run: &Run, folder: &Path) -> std::io::Result<()> {
+pub(crate) fn print(report: &Report, run: &Run, results: &Results) -> std::io::Result<()> {
     let text = [report.verdict(), details(report, run).join("\n")].join("\n");
-    print_result(&format!("{}\nResults: {}", printable(&text, "\n"), folder.display()))
+    print_result(&format!(
+        "{}\nResults: {}",
+        printable(&results.redaction.text(&text), "\n"),
+        results.folder().display()
+    ))
 }
 
 /// Prints one line of JSON, which the grader's `maelstrom_run.py` reads.

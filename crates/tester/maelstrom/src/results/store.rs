@@ -12,6 +12,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_search::{Entry, Recording, Report, Results};
+use ovid_trace::redaction::Redaction;
 use ovid_trace::{Event, Trace, What, Writer};
 
 use super::files::{self, Faults};
@@ -41,7 +42,9 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn create(options: &Options) -> anyhow::Result<Self> {
-        let results = Results::create(&options.output.store, &options.workload.title())?;
+        let is_graded = options.output.logs.is_some();
+        let redaction = if is_graded { Redaction::default() } else { Redaction::new([], []) };
+        let results = Results::create(&options.output.store, &options.workload.title(), 1, redaction)?;
         let folder = results.folder();
         let trace_path = options.output.trace_file.clone().unwrap_or_else(|| folder.join("trace.jsonl"));
         if let Some(parent) = trace_path.parent() {
@@ -100,7 +103,7 @@ impl Store {
         run: &mut Run,
         options: &Options,
     ) -> anyhow::Result<Trace> {
-        let logs = self.logs().to_owned();
+        let (logs, redaction) = (self.logs().to_owned(), self.results.redaction.clone());
         let path = |node: u32| logs.join(format!("n{node}.log"));
         let mut files: BTreeMap<u32, BufWriter<File>> = BTreeMap::new();
         let mut last = VecDeque::new();
@@ -121,7 +124,7 @@ impl Store {
                 file.write_all(line).and_then(|()| file.write_all(b"\n"))?;
                 let text = String::from_utf8_lossy(line).into_owned();
                 if options.output.shows_errors {
-                    print_note(&format!("n{node}: {text}"));
+                    print_note(&format!("n{node}: {}", redaction.text(&text)));
                 }
                 observe(Event {
                     at_ns: at.as_nanos(),

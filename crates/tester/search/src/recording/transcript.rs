@@ -5,6 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use ovid_trace::redaction::Redaction;
 
 use super::Recording;
 
@@ -16,9 +17,10 @@ impl<E> Recording<E> {
         fs::write(folder.join(TRANSCRIPT), text).with_context(|| format!("cannot write {TRANSCRIPT}"))
     }
 
-    /// Describes the first line that differs from another run's transcript.
-    pub fn difference_from(&self, other: &[u8]) -> Option<String> {
+    /// Describes the first line that differs from another run's transcript, apart from its credentials.
+    pub fn difference_from(&self, other: &[u8], redaction: &Redaction) -> Option<String> {
         let own = self.tape.transcript();
+        let (own, other) = (redaction.bytes(&own), &*redaction.bytes(other));
         let common = own.iter().zip(other).take_while(|(own, other)| own == other).count();
         if common == own.len() && common == other.len() {
             return None;
@@ -46,12 +48,17 @@ pub fn repeatability<E>(
     recording: &Recording<E>,
     repeated: Option<&Recording<E>>,
     command: &str,
+    redaction: &Redaction,
 ) -> Vec<String> {
     let Some(repeated) = repeated.filter(|repeated| repeated.is_complete) else {
         let doubt = "The second run did not finish, so it is not known whether this command repeats the run:";
         return vec![doubt.to_owned(), format!("  {command}")];
     };
-    match recording.difference_from(&repeated.tape.transcript()) {
+    let difference = (recording.hash != repeated.hash).then(|| {
+        let line = recording.difference_from(&repeated.tape.transcript(), redaction);
+        line.unwrap_or_else(|| "Only a credential differs.".to_owned())
+    });
+    match difference {
         None => vec![
             format!(
                 "A second run gave the same transcript, with hash {:016x}. To repeat it:",
@@ -75,11 +82,11 @@ pub fn repeatability<E>(
 
 /// Searches the siblings of `folder` for the latest run of the same command, and returns its folder and
 /// transcript.
-pub fn earlier_transcript(folder: &Path, command: &str) -> Option<(PathBuf, Vec<u8>)> {
+pub fn earlier_transcript(folder: &Path, command: &str, redaction: &Redaction) -> Option<(PathBuf, Vec<u8>)> {
     let mut folders: Vec<PathBuf> =
         fs::read_dir(folder.parent()?).ok()?.flatten().map(|it| it.path()).collect();
     folders.sort();
-    let header = header(command);
+    let header = redaction.text(&header(command)).into_owned();
     folders.into_iter().rev().find_map(|folder| {
         let (path, mut first_line) = (folder.join(TRANSCRIPT), String::new());
         BufReader::new(File::open(&path).ok()?).read_line(&mut first_line).ok()?;

@@ -160,7 +160,7 @@ impl<S: Subject> Session<'_, S> {
             ..self.case(failed.case.seed.wrapping_add(place as u64))
         };
         let bar = progress_bar("searching with the agent", SEEDS_MAX, failed.case.time_limit_s);
-        let found = self.first_of(SEEDS_MAX, case, |_, run| run.fails_like(failed), &bar, None)?;
+        let found = self.first_of(SEEDS_MAX, case, |_, run| run.fails_like(failed), &bar)?;
         Ok(found.map(|(_, run)| run))
     }
 

@@ -56,7 +56,12 @@ impl Measurement {
 impl<S: Subject> Session<'_, S> {
     /// Runs a case once more, only to measure it.
     pub fn measure(&self, case: &Case) -> anyhow::Result<Reached> {
-        Ok(self.run_measured(case)?.map(|(_, reached)| reached).unwrap_or_default())
+        Ok(self.run_measured(case, self.settings.measured)?.map(|(_, reached)| reached).unwrap_or_default())
+    }
+
+    /// Runs a case with all its programs measured, whatever the settings say. `None` after an interruption.
+    pub fn measure_all(&self, case: &Case) -> anyhow::Result<Option<(Recorded<S>, Reached)>> {
+        self.run_measured(case, Measured::All)
     }
 
     pub(super) fn begin_measuring(&self, first_seed: u64) {
@@ -93,7 +98,9 @@ impl<S: Subject> Session<'_, S> {
         else {
             return Ok(false);
         };
-        if self.run_measured(&failed.case)?.is_none_or(|(run, _)| !run.is_complete || agree(&run, plain))
+        if self
+            .run_measured(&failed.case, self.settings.measured)?
+            .is_none_or(|(run, _)| !run.is_complete || agree(&run, plain))
             || !self.repeat(&failed.case)?.is_some_and(|third| agree(plain, &third))
         {
             return Ok(false);
@@ -104,8 +111,12 @@ impl<S: Subject> Session<'_, S> {
         Ok(true)
     }
 
-    fn run_measured(&self, case: &Case) -> anyhow::Result<Option<(Recorded<S>, Reached)>> {
-        let measurement = Measurement::new(self.settings.measured, case.seed).filter(|_| !self.is_stopped());
+    fn run_measured(
+        &self,
+        case: &Case,
+        measured: Measured,
+    ) -> anyhow::Result<Option<(Recorded<S>, Reached)>> {
+        let measurement = Measurement::new(measured, case.seed).filter(|_| !self.is_stopped());
         let Some(measurement) = measurement else { return Ok(None) };
         let bar = progress_bar("measuring the seed's lines", 1, case.time_limit_s);
         let record = || self.record(case, Mode::FromStart, &bar, || true);

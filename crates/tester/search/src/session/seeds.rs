@@ -182,7 +182,7 @@ impl<S: Subject, T: Send, F: Fn(&Recorded<S>, usize) -> T + Sync> Search<'_, S, 
             must_end || is_last
         };
         let case = |offset: usize| session.case(self.seeds.at(places.start + offset));
-        let found = session.first_of(count, case, ends_search, &bar, None)?;
+        let found = session.first_of(count, case, ends_search, &bar)?;
         let (last, recording) = found.expect("the last run ends the search");
         let mut results = std::mem::take(&mut *lock(&results));
         let (_, crashes) = results.remove(&last).expect("each run has left its result");
@@ -202,7 +202,7 @@ impl<S: Subject, T: Send, F: Fn(&Recorded<S>, usize) -> T + Sync> Search<'_, S, 
         // In the order of time, each run continues from the snapshot of the one before.
         let points: SortedSet<_> = run.crash_points.iter().take(self.seeds.crash_points_max).collect();
         for &point in points {
-            if run.validity != Validity::Valid || is_past(self.deadline) || is_obsolete() {
+            if run.validity != Validity::Valid || is_obsolete() {
                 break;
             }
             match self.session.run_here(&Case { crash_point: Some(point), ..run.case.clone() }, bar) {

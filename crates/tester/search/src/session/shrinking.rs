@@ -4,7 +4,7 @@
 //! Runs are expensive, so the first attempts keep only the operations that the checker's finding refers to.
 
 use std::ops::ControlFlow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use indicatif::ProgressBar;
 use ovid_agent::sorted::SortedSet;
@@ -13,8 +13,9 @@ use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 
 use super::{Recorded, Session};
+use crate::budget::Budget;
 use crate::case::{Case, Choices, Numbers};
-use crate::progress::{is_past, progress_bar, real_now};
+use crate::progress::progress_bar;
 use crate::recording::Recording;
 use crate::subject::Subject;
 
@@ -22,7 +23,7 @@ struct Search<'a, S: Subject> {
     session: &'a Session<'a, S>,
     original: &'a Recorded<S>,
     shrunk: Option<Recorded<S>>,
-    deadline: Option<Instant>,
+    budget: Budget,
     bar: ProgressBar,
     error: Option<anyhow::Error>,
 }
@@ -45,7 +46,10 @@ impl<S: Subject> Session<'_, S> {
                 return Ok(None);
             }
             let Some(shrunk) = shrink(self, recording, limit)? else {
-                return Ok(Some(format!("No smaller failure was found in at most {} s.", limit.as_secs())));
+                return Ok(Some(format!(
+                    "No smaller failure was found with --shrink-limit {}.",
+                    limit.as_secs()
+                )));
             };
             let mut summary = match size(choices, recording).zip(size(choices, &shrunk)) {
                 Some((from, to)) => format!("Shrunk from {from} to {to}."),
@@ -76,9 +80,8 @@ fn shrink<S: Subject>(
     original: &Recorded<S>,
     limit: Duration,
 ) -> anyhow::Result<Option<Recorded<S>>> {
-    let deadline = real_now().checked_add(limit);
     let (choices, bar) = (session.subject.choices(), progress_bar("shrinking", 0, 0));
-    let mut search = Search { session, original, shrunk: None, deadline, bar, error: None };
+    let mut search = Search { session, original, shrunk: None, budget: Budget::new(limit), bar, error: None };
     search.end_after_evidence();
     search.omit_holds();
     search.keep_evidence();
@@ -92,8 +95,8 @@ fn shrink<S: Subject>(
         }
         search.end_after_evidence();
         if size(choices, search.best()) == before {
-            // This explains a race better than any smaller run, so it has time of its own.
-            search.deadline = real_now().checked_add(limit);
+            // This explains a race better than any smaller run, so it has a budget of its own.
+            search.budget = session.budget_for_explaining();
             search.bisect_holds();
             return search.error.map_or(Ok(search.shrunk), Err);
         }
@@ -113,7 +116,7 @@ impl<S: Subject> Search<'_, S> {
 
     /// Runs the cases and keeps the first that has the same symptom. Breaks when the search has to end.
     fn try_cases(&mut self, cases: &[Case]) -> ControlFlow<(), Option<usize>> {
-        if is_past(self.deadline) || self.session.is_stopped() || self.error.is_some() {
+        if self.budget.is_spent() || self.session.is_stopped() || self.error.is_some() {
             return ControlFlow::Break(());
         }
         if let Some(size) = size(self.session.subject.choices(), self.best()) {
@@ -121,18 +124,13 @@ impl<S: Subject> Search<'_, S> {
         }
         let symptom = &self.original.symptom;
         let fails = |_, run: &Recorded<S>| run.symptom == *symptom;
-        match self.session.first_of(
-            cases.len(),
-            |place| cases[place].clone(),
-            fails,
-            &self.bar,
-            self.deadline,
-        ) {
-            Ok(Some((place, recording))) => {
+        let case = |place: usize| cases[place].clone();
+        match self.session.first_within(&mut self.budget, cases.len(), case, fails, &self.bar) {
+            Ok((count, Some(recording))) => {
                 self.shrunk = Some(recording);
-                return ControlFlow::Continue(Some(place));
+                return ControlFlow::Continue(Some(count - 1));
             }
-            Ok(None) => {}
+            Ok((_, None)) => {}
             Err(error) => self.error = Some(error),
         }
         ControlFlow::Continue(None)
@@ -194,7 +192,8 @@ impl<S: Subject> Search<'_, S> {
     fn bisect_holds(&mut self) {
         self.omit_holds();
         let (mut passes, mut fails) = (0, self.best().threads.hold_count());
-        if fails == 0 {
+        // Half a bisection shows nothing.
+        if fails == 0 || self.budget.after(self.best().work * fails.ilog2().saturating_sub(1)).is_spent() {
             return;
         }
         let (case, before) = (self.best().case.clone(), self.shrunk.take());
@@ -207,8 +206,11 @@ impl<S: Subject> Search<'_, S> {
                 ControlFlow::Break(()) => break,
             }
         }
-        // This fails too if the time has ended a run, which would have looked like a pass.
-        if self.try_cases(&with(fails)) != ControlFlow::Continue(Some(0)) {
+        // If no run has failed, the last hold is the one, and only the limit is still missing from the case.
+        let is_exact = fails - passes == 1 && !self.session.is_stopped();
+        if !is_exact
+            || self.shrunk.is_none() && self.try_cases(&with(fails)) != ControlFlow::Continue(Some(0))
+        {
             self.shrunk = before;
         }
     }

@@ -8,7 +8,7 @@ use crate::junit::{self, Status};
 use crate::saved::Check;
 
 impl Outcome {
-    pub(super) fn junit(&self, tests: &[totals::Total<'_>]) -> junit::Report<'_> {
+    pub(super) fn junit(&self, tests: &[totals::Total<'_>]) -> junit::Report {
         let mut cases: Vec<_> = self.summaries.iter().map(|summary| self.junit_of_seed(summary)).collect();
         // A property that is false is the failure of its seed.
         if self.validity() != Validity::Invalid {
@@ -25,7 +25,7 @@ impl Outcome {
                 suites.push(junit::Suite { name: format!("{kind} of {}", self.file), cases });
             }
         }
-        junit::Report { class: &self.file, suites }
+        junit::Report { class: self.file.clone(), suites }
     }
 
     fn junit_of_seed(&self, Summary { seed, valid, evidence, replay, .. }: &Summary) -> junit::Case {

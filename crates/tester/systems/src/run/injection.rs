@@ -53,7 +53,8 @@ impl Tester<'_> {
 
     async fn follow_plan(&self, schedule: Schedule, limit: Time) -> anyhow::Result<Option<LongFault>> {
         // A failure always gets a run of its own before it is saved.
-        self.watchers().trail = (!schedule.is_one_of_many).then(Trail::default);
+        self.watchers().trail = (!schedule.is_one_of_many)
+            .then(|| Trail::new(self.system.redaction.clone(), [].into_iter().collect()));
         let (origin, first) = (self.now(), Duration::from_micros(schedule.first_us));
         let (mut long, mut lead, mut lag) = (None, Duration::ZERO, Duration::ZERO);
         // Computing takes no virtual time, so a suite may be over within milliseconds. All faults therefore

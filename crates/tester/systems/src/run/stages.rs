@@ -40,6 +40,8 @@ struct Stages<'a> {
     now: Time,
     /// The start of the load.
     began: Option<Time>,
+    /// The work up to then, which runs share through a snapshot.
+    start_work: Duration,
     /// Why the servers have not all been ready since the faults ended.
     unready: Option<String>,
     /// Set if the failure of the run is that of a property.
@@ -81,6 +83,7 @@ pub(super) fn record(
     stages.count_traffic();
     let debugging = stages.end_visit(&trial)?;
     let mut threads = stages.inspect_threads()?;
+    let work = stages.work().saturating_sub(stages.start_work);
     stages.finish()?;
     let mut seen = std::mem::take(&mut stages.tester.cluster().seen);
     if system.has_test() {
@@ -104,7 +107,7 @@ pub(super) fn record(
     recording.symptom = recording.symptom.take().filter(|_| began.is_some()).map(|it| symptom.unwrap_or(it));
     (recording.threads, recording.debugging) = (threads, debugging);
     (recording.crash_points_tried, recording.crash_points) = (crash_points_tried, crash_points);
-    recording.is_restored = is_restored;
+    (recording.is_restored, recording.work) = (is_restored, work);
     recording.began = began.unwrap_or(now);
     seen.faults.iter_mut().for_each(|(_, at)| *at = recording.began.max(*at));
     recording.happened.faults = seen.faults;
@@ -154,6 +157,7 @@ impl<'a> Stages<'a> {
             drivers: Rc::default(),
             now: Time::ZERO,
             began: None,
+            start_work: Duration::ZERO,
             unready: Some("the readiness check has not ended".to_owned()),
             tape: Tape::default(),
             notes: Vec::new(),
@@ -212,7 +216,7 @@ impl<'a> Stages<'a> {
                 if self.system.probes_ports {
                     tester.spawn(tester.context.clone().exercise_ports());
                 }
-                self.began = Some(self.now);
+                (self.began, self.start_work) = (Some(self.now), self.work());
                 Stage::Faults
             }
             (Stage::Recovering { since, until }, _) => {
@@ -369,6 +373,10 @@ impl<'a> Stages<'a> {
         engine.leave()?;
         let layout = self.system.layout.clone();
         Ok(engine.call((), move |engine| Threads::of(engine, has_failed, |host| layout.name(host))))
+    }
+
+    fn work(&self) -> Duration {
+        self.tester.cluster().engine.call((), |engine| ovid_search::work_of(engine))
     }
 
     fn count_traffic(&mut self) {

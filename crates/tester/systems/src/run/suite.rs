@@ -185,22 +185,20 @@ impl Outputs for HostOutputs<'_, '_> {
     }
 
     fn suite_file(&self, name: &'static str) -> io::Result<String> {
-        let text = self.cluster.on_disk(self.host, name, move |machine, files| {
+        self.cluster.on_disk(self.host, name, move |machine, files| {
             match files.open(&machine.temporary_folder().join(FOLDER).join(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
                 file => read_report(file?),
             }
-        })?;
-        Ok(self.cluster.masked(&text))
+        })
     }
 
     fn reports(&self, results: &Path) -> io::Result<Vec<String>> {
         let results = results.to_owned();
-        let texts: Vec<String> = self.cluster.on_disk(self.host, (), move |machine, files| {
+        self.cluster.on_disk(self.host, (), move |machine, files| {
             let paths = written_reports(files, &machine.folder(), &results)?;
             paths.iter().map(|path| read_report(files.open(path)?)).collect()
-        })?;
-        Ok(texts.iter().map(|text| self.cluster.masked(text)).collect())
+        })
     }
 
     fn runner_reports(&self) -> io::Result<Vec<String>> {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::failure::Failure;
 use super::search::{Found, Verdict};
+use super::source::SavedHold;
 use crate::attempt::{Attempt, SavedFault};
 use crate::file::System;
 use crate::junit;
@@ -57,6 +58,16 @@ impl Check {
             replay: None,
             is_ignored: false,
         }
+    }
+
+    /// Withdraws a pass, because the runs have not reached a line of the hold's sequel.
+    pub(super) fn note_missed(&mut self, line: &SavedHold) {
+        let (all, text) = (plural(self.runs, "run"), line.lines.get(1).map_or("", String::as_str));
+        self.valid = Validity::Unknown;
+        self.message = format!(
+            "no failure in {all}, but the code after the hold no longer runs: `{text}` ({})\n{OBSOLETE}",
+            line.place
+        );
     }
 
     pub(super) fn unusable(path: &Path, error: &anyhow::Error) -> Self {

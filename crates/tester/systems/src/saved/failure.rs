@@ -13,6 +13,7 @@ use super::source::SavedHold;
 use crate::args::SystemArgs;
 use crate::attempt::SavedFault;
 use crate::faults;
+use crate::file::System;
 use crate::run::{Recording, Session};
 use crate::watchers::trail::{Onset, Sighting, Trail};
 use crate::watchers::trigger::{Trigger, real};
@@ -22,7 +23,7 @@ pub(crate) struct Failure {
     /// Empty until it is saved.
     pub(super) path: PathBuf,
     pub(super) owner: Owner,
-    /// The test of the suite that has failed.
+    /// The redacted name of the test of the suite that has failed.
     pub(super) test: Option<String>,
     /// For people.
     pub(super) finding: String,
@@ -34,6 +35,8 @@ pub(crate) struct Failure {
     /// In the order of their times, and numbered from 1.
     pub(super) faults: Vec<SavedFault>,
     pub(super) hold: Option<SavedHold>,
+    /// See [`sequel`](super::sequel).
+    pub(super) sequel: Vec<SavedHold>,
     pub(super) attempts: u64,
     /// Whether the attempts have missed the failure even in the program that had it.
     pub(super) is_weak: bool,
@@ -51,6 +54,14 @@ impl Owner {
     pub(super) fn of(args: &SystemArgs) -> Self {
         let name = || Self::System(args.file.file_name().unwrap_or_default().to_string_lossy().into_owned());
         args.command_line().map_or_else(name, Self::Command)
+    }
+
+    /// As a file has it. It stays the same when a variable gets another secret.
+    pub(super) fn redacted(&self, system: &System) -> Self {
+        match self {
+            Self::System(_) => self.clone(),
+            Self::Command(line) => Self::Command(system.redaction.text(line).into_owned()),
+        }
     }
 }
 
@@ -77,14 +88,15 @@ impl Failure {
         let last_hold = run.threads.holds().next_back().filter(|it| run.case.holds == Some(it.number));
         Self {
             path: PathBuf::new(),
-            owner: Owner::of(args),
-            test: run.evidence.failed_tests().next().map(|it| it.name.clone()),
+            owner: Owner::of(args).redacted(system),
+            test: run.evidence.failed_tests().next().map(|it| system.redaction.name(&it.name).into_owned()),
             finding: finding(session, run),
-            symptom: symptom_of(run).unwrap_or_default(),
+            symptom: symptom_of(system, run).unwrap_or_default(),
             case: run.case.clone(),
-            hash: crate::replay::hash_of(system, run),
+            hash: crate::replay::hash_of(system, run).portable(),
             faults: numbered(skews.chain(others).collect()),
             hold: last_hold.map(|hold| SavedHold::at(system, &hold.place)),
+            sequel: Vec::new(),
             attempts: ATTEMPTS,
             is_weak: false,
         }
@@ -112,18 +124,21 @@ pub(super) fn numbered(mut faults: Vec<SavedFault>) -> Vec<SavedFault> {
 }
 
 /// A word that runs share if they fail in the same way.
-pub(super) fn symptom_of(run: &Recording) -> Option<String> {
+pub(super) fn symptom_of(system: &System, run: &Recording) -> Option<String> {
     Some(match run.symptom.as_ref()? {
         Symptom::Violation => "violation".to_owned(),
         Symptom::Sanitizer => "sanitizer".to_owned(),
-        Symptom::Trouble(text) => format!("{:016x}", ovid_engine::hash(text)),
+        Symptom::Trouble(text) => format!("{:016x}", ovid_engine::hash(&system.redaction.name(text))),
     })
 }
 
 /// The first line of the first finding, and the last line of the output that it quotes.
 fn finding(session: &Session<'_>, recording: &Recording) -> String {
     let findings = session.subject.report(recording).findings;
-    let mut lines = findings.first().map_or("", |it| &it.what).lines().map(str::trim);
+    let mut redaction = session.subject.redaction.clone();
+    recording.evidence.failed_tests().take(1).for_each(|test| redaction.except_name(&test.name));
+    let text = redaction.text(findings.first().map_or("", |it| &it.what));
+    let mut lines = text.lines().map(str::trim);
     let ends = [lines.next(), lines.rfind(|line| line.starts_with('|'))].into_iter().flatten();
     let ends: Vec<String> = ends.map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect();
     printable(&ends.join(" "), "").into_owned()

@@ -54,14 +54,15 @@ pub(super) fn load(
 ) -> anyhow::Result<Result<Failure, Omission>> {
     ensure!(path.is_file(), "{} is not a file", path.display());
     let source = document::read(path, "")?;
-    let (key, name, is_expected) = match format::owner(&source).map_err(|it| it.in_file(path))? {
-        owner if owner == Owner::of(args) => {
-            let failure = format::read(system, owner, &source).map_err(|it| it.in_file(path))?;
-            return Ok(Ok(Failure { path: path.to_owned(), ..failure }));
-        }
-        Owner::System(name) => ("system", name.clone(), args.file.with_file_name(name).exists()),
-        Owner::Command(line) => ("command", format!("-- {line}"), args.command.is_empty()),
-    };
+    let (key, name, is_expected) =
+        match format::owner(&source).map_err(|it| it.in_file(path))?.redacted(system) {
+            owner if owner == Owner::of(args).redacted(system) => {
+                let failure = format::read(system, owner, &source).map_err(|it| it.in_file(path))?;
+                return Ok(Ok(Failure { path: path.to_owned(), ..failure }));
+            }
+            Owner::System(name) => ("system", name.clone(), args.file.with_file_name(name).exists()),
+            Owner::Command(line) => ("command", format!("-- {line}"), args.command.is_empty()),
+        };
     let why = format!("it belongs to `ovid test {name}`. If that is this test, change its key `{key}`");
     Ok(Err(Omission { why, is_expected }))
 }
@@ -98,7 +99,7 @@ pub(super) fn name(failure: &Failure, rank: usize) -> String {
 
 /// Another shard sees either the whole file or nothing.
 pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    let draft = path.with_extension(format!("{:x}", ovid_engine::hash(&(text, std::process::id()))));
+    let draft = path.with_extension(ovid_search::unique_number().to_string());
     let result = fs::create_dir_all(ovid_shell::parent(path))
         .and_then(|()| fs::write(&draft, text))
         .and_then(|()| fs::rename(&draft, path));

@@ -14,10 +14,11 @@ use ovid_agent::sorted::SortedSet;
 use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
 use ovid_cluster::{Fault, Kind, SECONDS_MAX, micros};
 use ovid_engine::links::Cut;
-use ovid_search::{Case, Selection};
+use ovid_search::{Case, RunHash, Selection};
 use ovid_shell::unknown;
 
 use super::failure::{Failure, Owner, numbered};
+use super::sequel;
 use super::source::SavedHold;
 use crate::args::saved::ATTEMPTS_MAX;
 use crate::attempt::SavedFault;
@@ -29,7 +30,9 @@ use crate::watchers::trail::{FAULTS_MAX, STEPS_MAX};
 use crate::watchers::trigger::Trigger;
 
 pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) -> String {
-    let mut lines = vec![HEADER.to_owned(), format!("version = {VERSION}")];
+    // Only `hold.then` is new in version 2, so colleagues with 0.6.0 can read the other files.
+    let version = if failure.sequel.is_empty() { 1 } else { VERSION };
+    let mut lines = vec![HEADER.to_owned(), format!("version = {version}")];
     lines.push(match &failure.owner {
         Owner::System(name) => format!("system = {}", string(name)),
         Owner::Command(line) => format!("command = {}", string(line)),
@@ -42,8 +45,12 @@ pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) ->
     lines.extend(is_provisional.then(|| "provisional = true".to_owned()));
     lines.extend(failure.faults.iter().flat_map(|saved| write_fault(system, saved)));
     if let Some(hold) = &failure.hold {
-        lines.push(format!("\n[hold]\nplace = {}", string(&hold.place)));
-        lines.push(format!("lines = {}", list(hold.lines.iter().map(|line| string(line)))));
+        let tables =
+            [("[hold]", hold)].into_iter().chain(failure.sequel.iter().map(|it| ("[[hold.then]]", it)));
+        for (header, saved) in tables {
+            lines.push(format!("\n{header}\nplace = {}", string(&saved.place)));
+            lines.push(format!("lines = {}", list(saved.lines.iter().map(|line| string(line)))));
+        }
     }
     let Case { seed, time_limit_s, selection, holds, crash_point, .. } = &failure.case;
     // TOML's integers have 63 bits.
@@ -107,24 +114,29 @@ pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failur
             return Err(item.mistake(format!("a file has at most {most} faults, and one that destroys data")));
         }
     }
-    let hold = |item: Item<'_>| {
-        let table = item.table(&["place", "lines"], |_| None)?;
-        let lines = items(&table, "lines").map(Item::word).collect::<Result<_, _>>()?;
-        Ok(SavedHold::relocated(system, required(&table, "place")?.text()?, lines))
-    };
+    let hold = top.get("hold").map(|it| it.table(&["place", "lines", "then"], |_| None)).transpose()?;
+    let then = hold.iter().flat_map(|it| items(it, "then")).take(sequel::LINES_MAX);
     Ok(Failure {
         path: PathBuf::new(),
         owner,
-        test: optional(&top, "test")?,
+        test: optional::<String>(&top, "test")?.map(|it| system.redaction.name(&it).into_owned()),
         finding: optional(&top, "finding")?.unwrap_or_default(),
         symptom: parsed(required(&top, "symptom")?)?,
         case,
-        hash: parsed(required(&run, "hash")?)?,
+        hash: parsed::<RunHash>(required(&run, "hash")?)?.portable(),
         faults: numbered(faults),
-        hold: top.get("hold").map(hold).transpose()?,
+        hold: hold.as_ref().map(|it| read_line(system, it)).transpose()?,
+        sequel: then
+            .map(|it| read_line(system, &it.table(&LINE_KEYS, |_| None)?))
+            .collect::<Result<_, _>>()?,
         attempts: required(&top, "attempts")?.integer(1..=ATTEMPTS_MAX)?,
         is_weak: flag(&top, "weak")?,
     })
+}
+
+fn read_line(system: &System, table: &Table<'_>) -> Result<SavedHold, Mistake> {
+    let lines: Vec<_> = items(table, "lines").map(Item::word).collect::<Result<_, _>>()?;
+    Ok(SavedHold::relocated(system, required(table, "place")?.text()?, &lines))
 }
 
 fn write_fault(system: &System, SavedFault { fault, is_staggered, trigger }: &SavedFault) -> Vec<String> {
@@ -300,7 +312,7 @@ fn list(values: impl IntoIterator<Item: Display>) -> String {
     format!("[{}]", values.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", "))
 }
 
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
 const HEADER: &str =
     "# A failure that `ovid test` has found, and runs before its seeds. Keep it in version control.";
 const KEYS: [&str; 12] = [
@@ -317,6 +329,7 @@ const KEYS: [&str; 12] = [
     "hold",
     "run",
 ];
+const LINE_KEYS: [&str; 2] = ["place", "lines"];
 const RUN_KEYS: [&str; 7] =
     ["seed", "time-limit", "crash-point", "only-faults", "only-requests", "holds", "hash"];
 const FAULT_KEYS: [&str; 15] = [

@@ -7,7 +7,7 @@ use ovid_checkers::history::Validity;
 
 use super::check::WEAK;
 use super::search::{may_lack_data, refine};
-use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode};
+use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode, sequel};
 use crate::args::SystemArgs;
 use crate::run::{Recording, Session};
 
@@ -58,7 +58,7 @@ fn save(
     if path.exists() {
         return Ok(known(&path));
     }
-    let failure = match shrunk.map(|it| refine(session, it)).transpose()? {
+    let mut failure = match shrunk.map(|it| refine(session, it)).transpose()? {
         Some(shrunk) if !shrunk.is_weak => shrunk,
         // Under the whole load, the failure may need the faults that shrinking has dropped.
         Some(shrunk) => Some(refine(session, original)?)
@@ -66,6 +66,7 @@ fn save(
             .unwrap_or(shrunk),
         None => refine(session, original)?,
     };
+    failure.sequel = sequel::find(session, &failure)?;
     // Another shard may have saved it meanwhile.
     let path = path_of(args, session, &failure, checks);
     if path.exists() {

@@ -2,11 +2,10 @@
 
 use std::cmp::Reverse;
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_checkers::history::Validity;
-use ovid_search::{Symptom, progress_bar, real_now};
+use ovid_search::{Budget, Symptom, progress_bar};
 use ovid_suites::Outcome;
 
 use super::attempt::{self, is_near_replay};
@@ -48,7 +47,7 @@ pub(crate) fn search_around(
     attempts: Option<u64>,
 ) -> anyhow::Result<Found> {
     let numbers: Vec<_> = (0..=attempts.unwrap_or(failure.attempts)).collect();
-    let mut found = run(session, failure, &numbers, None)?;
+    let mut found = run(session, failure, &numbers, &mut Budget::unlimited(), CHECKING)?;
     let other = found.runs.iter().position(|it| *it == Verdict::FailedOtherwise);
     if let Some(place) = other.filter(|_| found.failed.is_none()) {
         let again = session.run_once(&attempt::case(session, failure, numbers[place]))?;
@@ -57,24 +56,30 @@ pub(crate) fn search_around(
     Ok(found)
 }
 
-/// Drops the triggers that the failure does not need, and fits its budget to how often the attempts fail.
+/// Drops the triggers that the failure does not need, and fits its attempts to how often they fail.
 ///
 /// Shrinking cannot drop a fault that has only shifted the timing, but a trigger finds its moment without it.
 pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Result<Failure> {
-    let limit = session.settings.shrink_limit;
     let numbers: Vec<_> = (1..).filter(|&it| !is_near_replay(&failure, it)).take(SAMPLES_MAX).collect();
-    let deadline = real_now() + limit;
+    let mut budget = session.budget_for_explaining();
     for smaller in reductions(&failure) {
-        let (failures, _) = sample(session, &smaller, &numbers[..SAMPLES_MIN], 2, deadline)?;
+        let (failures, _) = sample(session, &smaller, &numbers[..SAMPLES_MIN], 2, &mut budget)?;
         if failures == 2 {
             failure = smaller;
             break;
         }
     }
-    let (mut failures, mut runs) = sample(session, &failure, &numbers, FAILURES_SAMPLED, real_now() + limit)?;
-    // A later pass means something only if an attempt fails now, so these have no time limit.
+    let budget = &mut session.budget_for_explaining();
+    let (mut failures, mut runs) = sample(session, &failure, &numbers, FAILURES_SAMPLED, budget)?;
+    // A later pass means something only if an attempt fails now, so these have no budget.
     if failures == 0 && runs < SAMPLES_MIN as u64 && !session.is_stopped() {
-        let found = run(session, &failure, &numbers[usize::try_from(runs)?..SAMPLES_MIN], None)?;
+        let found = run(
+            session,
+            &failure,
+            &numbers[usize::try_from(runs)?..SAMPLES_MIN],
+            &mut Budget::unlimited(),
+            SAVING,
+        )?;
         failures = u64::from(found.failed.is_some());
         runs += found.finished_runs();
     }
@@ -119,11 +124,11 @@ fn sample(
     failure: &Failure,
     mut numbers: &[u64],
     enough: u64,
-    deadline: Instant,
+    budget: &mut Budget,
 ) -> anyhow::Result<(u64, u64)> {
     let (mut failures, mut runs) = (0, 0);
-    while failures < enough && !numbers.is_empty() && real_now() < deadline && !session.is_stopped() {
-        let found = run(session, failure, numbers, Some(deadline))?;
+    while failures < enough && !numbers.is_empty() && !budget.is_spent() && !session.is_stopped() {
+        let found = run(session, failure, numbers, budget, SAVING)?;
         failures += u64::from(found.failed.is_some());
         runs += found.finished_runs();
         numbers = &numbers[found.runs.len()..];
@@ -136,9 +141,9 @@ fn run(
     session: &Session<'_>,
     failure: &Failure,
     numbers: &[u64],
-    deadline: Option<Instant>,
+    budget: &mut Budget,
+    task: &'static str,
 ) -> anyhow::Result<Found> {
-    let task = if deadline.is_some() { "saving the failure" } else { "running a saved failure" };
     let bar = progress_bar(task, numbers.len(), session.settings.time_limit_s);
     let verdicts = Mutex::new(SortedMap::new());
     let ends_search = |place: usize, run: &Recording| {
@@ -149,21 +154,22 @@ fn run(
         has_recurred || !run.is_complete || !run.evidence.has_started
     };
     let case = |place: usize| attempt::case(session, failure, numbers[place]);
-    let last = session.first_of(numbers.len(), case, ends_search, &bar, deadline)?;
+    let (count, last) = session.first_within(budget, numbers.len(), case, ends_search, &bar)?;
     let verdicts = verdicts.into_inner().unwrap_or_else(PoisonError::into_inner).into_values();
-    let runs: Vec<_> = verdicts.take(last.as_ref().map_or(usize::MAX, |(place, _)| place + 1)).collect();
-    Ok(Found {
-        failed: last.filter(|(place, _)| runs[*place] == Verdict::Recurred).map(|(_, run)| run),
-        runs,
-    })
+    let runs: Vec<_> = verdicts.take(count).collect();
+    Ok(Found { failed: last.filter(|_| runs.last() == Some(&Verdict::Recurred)), runs })
 }
 
 fn judge(session: &Session<'_>, failure: &Failure, run: &Recording) -> Verdict {
     let evidence = &run.evidence;
-    let has_passed =
-        |name: &String| evidence.tests.iter().any(|it| it.name == *name && it.outcome == Outcome::Passed);
+    let has_passed = |name: &String| {
+        evidence
+            .tests
+            .iter()
+            .any(|it| it.outcome == Outcome::Passed && session.subject.redaction.name(&it.name) == *name)
+    };
     match run.symptom {
-        Some(_) if symptom_of(run).as_ref() == Some(&failure.symptom) => Verdict::Recurred,
+        Some(_) if symptom_of(session.subject, run).as_ref() == Some(&failure.symptom) => Verdict::Recurred,
         Some(_) if may_lack_data(session, run) => Verdict::Void,
         Some(_) => Verdict::FailedOtherwise,
         None if !run.is_complete || !evidence.has_started || run.is_aborted() => Verdict::Unfinished,
@@ -178,7 +184,9 @@ fn judge(session: &Session<'_>, failure: &Failure, run: &Recording) -> Verdict {
     }
 }
 
-/// The budget is so many times the attempts that one failure has taken.
+const CHECKING: &str = "running a saved failure";
+const SAVING: &str = "saving the failure";
+/// A file asks for so many times the attempts that one failure has taken.
 const MARGIN: u64 = 8;
 const FAILURES_SAMPLED: u64 = 4;
 const SAMPLES_MIN: usize = 6;

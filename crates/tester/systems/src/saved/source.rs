@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fs;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use ovid_engine::{Focus, SourceLine};
 use ovid_search::Results;
@@ -45,12 +45,28 @@ impl SavedHold {
         let mut sources = sources(system, position.file);
         // Several files may have this name.
         sources.sort_by_key(|lines| !lines.iter().any(|line| line.contains(name)));
-        let found = sources.iter().flat_map(|it| excerpts(it)).find(|&(line, _)| line == position.line);
-        let lines = found.map(|(_, lines)| lines.to_vec()).unwrap_or_default();
-        Self::among(&sources, place, lines)
+        Self::in_first(&sources, place)
     }
 
-    pub(super) fn relocated(system: &System, place: &str, lines: Vec<String>) -> Self {
+    /// `source` is from [`read`].
+    pub(super) fn in_source(source: &[String], place: &str) -> Self {
+        Self::in_first(&[source.to_vec()], place)
+    }
+
+    fn in_first(sources: &[Vec<String>], place: &str) -> Self {
+        let number = SourceLine::of(place).line;
+        let found = sources.iter().flat_map(|it| excerpts(it)).find(|&(line, _)| line == number);
+        Self::among(sources, place, found.map(|(_, lines)| lines.to_vec()).unwrap_or_default())
+    }
+
+    /// The name of its file and its number today, unless an edit has changed it.
+    pub(super) fn intact_line(&self) -> Option<(&str, u64)> {
+        matches!(self.state, State::Intact).then(|| (SourceLine::of(&self.place).file, self.line))
+    }
+
+    pub(super) fn relocated(system: &System, place: &str, lines: &[String]) -> Self {
+        // Version 0.6.0 has saved the lines as they were.
+        let lines = lines.iter().map(|it| system.redaction.text(it).into_owned()).collect();
         Self::among(&sources(system, SourceLine::of(place).file), place, lines)
     }
 
@@ -130,18 +146,20 @@ fn excerpts(source: &[String]) -> impl Iterator<Item = (u64, &[String])> {
     (1..).zip(source.windows(WEIGHTS.len()))
 }
 
-/// The project's files with a name, each as its trimmed lines between two empty ones.
+/// A file as its redacted and trimmed lines between two empty ones.
+pub(super) fn read(system: &System, path: &Path) -> Option<Vec<String>> {
+    let text = path.is_file().then(|| document::read(path, "").ok())??;
+    let line = |line: &str| system.redaction.text(line.trim()).chars().take(LINE_CHARS_MAX).collect();
+    Some([""].into_iter().chain(text.lines()).chain([""]).map(line).collect())
+}
+
+/// The project's files with a name.
 fn sources(system: &System, name: &str) -> Vec<Vec<String>> {
     let project = &system.folders().source;
     let (mut folders, mut found) = (VecDeque::from([project.clone()]), Vec::new());
     for _ in 0..FOLDERS_MAX {
         let Some(folder) = folders.pop_front().filter(|_| !name.is_empty()) else { break };
-        if let Some(Ok(text)) =
-            Some(folder.join(name)).filter(|it| it.is_file()).map(|it| document::read(&it, ""))
-        {
-            let lines = [""].into_iter().chain(text.lines()).chain([""]);
-            found.push(lines.map(|line| line.trim().chars().take(LINE_CHARS_MAX).collect()).collect());
-        }
+        found.extend(read(system, &folder.join(name)));
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         let visible = entries.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
         let mut inner: Vec<PathBuf> =

@@ -5,12 +5,15 @@ use std::collections::VecDeque;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_cluster::{Action, Activity, Fault, Step, hosts};
+use ovid_trace::redaction::Redaction;
 
 use super::label::Label;
 use super::trigger::{Match, Watch};
 
 #[derive(Default)]
 pub(crate) struct Trail {
+    /// A label is saved, and must not change with a password either.
+    redaction: Redaction,
     recent: SortedMap<u32, VecDeque<Sighting>>,
     counts: SortedMap<Label, u64>,
     /// The number of different steps in each [family](Label::family).
@@ -41,15 +44,15 @@ pub(crate) struct Onset {
 }
 
 impl Trail {
-    pub(crate) fn watching(watches: SortedMap<u64, Watch>) -> Self {
-        Self { watches, ..Self::default() }
+    pub(crate) fn new(redaction: Redaction, watches: SortedMap<u64, Watch>) -> Self {
+        Self { redaction, watches, ..Self::default() }
     }
 
     /// Returns whether a trigger has fired.
     pub(super) fn observe(&mut self, &Step { at, host, action, .. }: &Step<'_>) -> bool {
         match action {
             Action::Activity(activity) => self.note_activity(at, host, activity),
-            Action::Assertion(name) => self.note(at, host, Label::new("assert", name.as_bytes(), 0)),
+            Action::Assertion(name) => self.note(at, host, self.label("assert", name.as_bytes(), 0)),
             Action::Fault(fault) => {
                 self.note_fault(at, fault);
                 return false;
@@ -63,12 +66,17 @@ impl Trail {
     fn note_activity(&mut self, at: Time, host: u32, Activity { messages, disk_use, .. }: Activity<'_>) {
         let mut sent = SortedSet::new();
         for (receiver, data) in messages {
+            let data = &self.redaction.masked(data);
             sent.insert(Label::new("send", data, data.len() as u64));
             self.note(at, *receiver, Label::new("receive", data, data.len() as u64));
         }
-        for step in sent.into_iter().chain(disk_use.map(|it| Label::new(it.verb, &it.name, it.bytes))) {
+        for step in sent.into_iter().chain(disk_use.map(|it| self.label(it.verb, &it.name, it.bytes))) {
             self.note(at, host, step);
         }
+    }
+
+    fn label(&self, verb: &str, name: &[u8], bytes: u64) -> Label {
+        Label::new(verb, &self.redaction.masked(name), bytes)
     }
 
     fn note_fault(&mut self, at: Time, fault: &Fault) {

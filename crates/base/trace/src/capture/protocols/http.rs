@@ -5,8 +5,8 @@ use httparse::{EMPTY_HEADER, Header, Request, Response, Status};
 use super::side::{Part, Side};
 use super::text::{escaped, is_one_of, joined};
 use super::websocket;
-use crate::capture::credentials::{Source, hide};
 use crate::capture::message_text::{KIND_CHARS_MAX, first_chars};
+use crate::redaction::{Source, hide_forms};
 
 pub(super) fn is_request(data: &[u8]) -> bool {
     Head::of_request(data).is_some()
@@ -37,7 +37,7 @@ pub(super) fn header_line(name: &[u8], value: &[u8]) -> String {
 /// The kind of a message with this first line: a request loses its query.
 pub(super) fn kind_of(line: &str) -> String {
     let target = line.split_once('?').map_or(line, |(target, _)| target);
-    first_chars(&hide(target, Source::Message), KIND_CHARS_MAX).to_owned()
+    first_chars(&hide_forms(target, Source::Message), KIND_CHARS_MAX).to_owned()
 }
 
 fn take_request(client: &mut Side<'_>, head: &Head<'_>, is_refused: bool) {

@@ -7,9 +7,9 @@ use std::ops::Range;
 
 use super::text::{SHOWN_BYTES_MAX, beginning};
 use super::{Channel, Protocol};
-use crate::capture::credentials::{Source, hide};
 use crate::capture::framing::{Frame, Stream};
 use crate::capture::message_text::{TEXT_CHARS_MAX, first_chars, shortened};
+use crate::redaction::{Source, hide_forms};
 
 pub(super) struct Side<'a> {
     stream: &'a Stream,
@@ -88,7 +88,7 @@ impl<'a> Side<'a> {
 
     pub(super) fn finish(self) -> Vec<Frame> {
         let frame = |(span, Part { kind, text, footer, channel, .. }): (Range<usize>, Part)| {
-            let [text, footer] = [text, footer].map(|it| hide(&it, Source::Message));
+            let [text, footer] = [text, footer].map(|it| hide_forms(&it, Source::Message));
             let mut text = shortened(text.trim_end_matches(['\r', '\n', ' ']), span.len());
             if !footer.is_empty() {
                 text.extend([if text.is_empty() { "" } else { "\n\n" }, &shortened(&footer, span.len())]);

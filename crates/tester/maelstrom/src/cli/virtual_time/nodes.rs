@@ -134,6 +134,7 @@ impl Subject for Nodes<'_> {
         let mut recording =
             Recording::new(case, host.tape, remarks.collect(), host.reports, folder.to_owned(), &report);
         recording.happened = host.run.happened();
+        recording.work = ovid_search::work_of(&host.engine);
         recording.debugging = host.engine.debugging();
         if recording.validity != Validity::Valid {
             recording.threads =

@@ -1,10 +1,10 @@
 //! What a client sends after its start-up message.
 
 use super::{COPY, Copying, Formats, Portal, STARTUP, Session, Statement, routine, values};
-use crate::capture::credentials::{HIDDEN, Source, hide};
 use crate::capture::protocols::side::{Part, Rank};
 use crate::capture::protocols::text::{beginning, escaped, joined};
 use crate::capture::scanner::Scanner;
+use crate::redaction::{HIDDEN, Source, hide_forms};
 
 impl Session {
     /// `None` if the message is unknown or malformed.
@@ -57,7 +57,7 @@ impl Session {
         let name = body.c_string()?;
         let sql = escaped(body.c_string()?.trim_ascii());
         let parameters = list(body, |body| body.array().map(u32::from_be_bytes))?;
-        let repeated = beginning(&hide(&sql, Source::Message), REPEATED_CHARS_MAX);
+        let repeated = beginning(&hide_forms(&sql, Source::Message), REPEATED_CHARS_MAX);
         self.just_parsed = Some(self.statements.len());
         self.prepared.insert(name.to_vec(), self.statements.len());
         self.statements.push(Statement { sql: repeated, parameters, columns: Vec::new() });

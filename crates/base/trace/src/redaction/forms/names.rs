@@ -1,5 +1,9 @@
 //! The words that announce a credential.
 
+use std::sync::LazyLock;
+
+use crate::redaction::sieve::Sieve;
+
 /// What the name of a field says about its value.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Name {
@@ -31,11 +35,47 @@ impl Name {
         }
     }
 
+    /// Whether this name is that of a header even in the middle of a line, as after `curl -H`.
+    pub(super) fn is_header_in_line(self, word: &[u8]) -> bool {
+        let has_capital = word.iter().any(u8::is_ascii_uppercase);
+        let is_compound = word.contains(&b'-') && (has_capital || word.starts_with(b"x-"));
+        self == Self::Header && has_capital || self != Self::Vague && is_compound
+    }
+
     pub(super) fn is_secret(self, value: &[u8]) -> bool {
         let is_count = value.iter().all(u8::is_ascii_digit);
         let is_signal = self == Self::Vague && value.starts_with(b"SIG") && value.len() < 10;
         let is_plain = is_any(value, &["null", "none", "nil", "true", "false", "?", "%s"]) || is_signal;
         !is_plain && (!is_count || matches!(self, Self::Header | Self::Password))
+    }
+}
+
+/// The next place with a part that every form needs.
+pub(super) fn next_stem(data: &[u8], mut start: usize) -> Option<usize> {
+    static SIEVE: LazyLock<Sieve> = LazyLock::new(|| Sieve::new(stems()));
+    loop {
+        let at = SIEVE.next(data, start)?;
+        let is_here =
+            |stem: &[u8]| data.get(at..at + stem.len()).is_some_and(|it| it.eq_ignore_ascii_case(stem));
+        if stems().any(|stem| stem[0] == data[at].to_ascii_lowercase() && is_here(stem)) {
+            return Some(at);
+        }
+        start = at + 1;
+    }
+}
+
+fn stems<'a>() -> impl Iterator<Item = &'a [u8]> {
+    STEMS.iter().chain(PREFIXES).map(|it| it.as_bytes())
+}
+
+/// The flags by which a well-known program takes a password. A flag with `u` takes a name and a colon first.
+pub(super) fn password_flags(program: &[u8]) -> Option<&'static [&'static str]> {
+    match program {
+        b"curl" => Some(&["-u", "--user", "-U", "--proxy-user"]),
+        b"etcdctl" => Some(&["--user"]),
+        b"redis-cli" | b"valkey-cli" => Some(&["-a"]),
+        b"mysql" | b"mysqladmin" | b"mysqldump" | b"mariadb" | b"mongosh" | b"sshpass" => Some(&["-p"]),
+        _ => None,
     }
 }
 
@@ -56,6 +96,13 @@ pub(super) fn is_any(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
+/// Each name, keyword and program of the forms has one of these, in any case.
+#[rustfmt::skip]
+const STEMS: &[&str] = &[
+    "pass", "pwd", "secret", "auth", "cookie", "token", "jwt", "session", "credential", "sig", "bearer", "://",
+    "eyj", "ikey", "skey", "ekey", "_key", "-key", "key--", "identified", "setuser", "curl", "etcdctl", "-cli",
+    "mysql", "mariadb", "mongosh",
+];
 /// After `auth`, these words make a sentence.
 pub(super) const OUTCOMES: &[&str] =
     &["ok", "failed", "failure", "error", "required", "denied", "successful"];

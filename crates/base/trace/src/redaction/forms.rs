@@ -1,8 +1,8 @@
 //! Finds credentials by their form or by the name in front of them, whatever the protocol.
 //!
-//! One scan visits each word, and every rule looks only a short way ahead unless it finds a value, so the
-//! time is linear. A value that does not end, as in a truncated message, lasts to the end of the text. Hiding
-//! twice gives the same text as hiding once.
+//! A scan visits each word of the lines that have a telling stem, and every rule looks only a short way ahead
+//! unless it finds a value, so the time is linear. A value that does not end, as in a truncated message,
+//! lasts to the end of the text. Hiding twice gives the same text as hiding once.
 
 mod names;
 #[cfg(test)]
@@ -13,38 +13,57 @@ use std::ops::Range;
 use memchr::memmem;
 
 use self::names::{Name, is_any};
+use super::{HIDDEN, PLACEHOLDER};
 
 /// What a text is. `AUTH x` is a command on the wire, but may be a sentence in a log.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Message,
+    /// Lines that stand alone, so that a stray quote hides at most one.
     Output,
-}
-
-/// Replaces each credential by [`HIDDEN`].
-pub(super) fn hide(text: &str, source: Source) -> String {
-    let (mut shown, mut end) = (Vec::with_capacity(text.len()), 0);
-    for span in find(text.as_bytes(), source) {
-        shown.extend(&text.as_bytes()[end..span.start]);
-        shown.extend(HIDDEN.as_bytes());
-        end = span.end;
-    }
-    shown.extend(&text.as_bytes()[end..]);
-    String::from_utf8_lossy(&shown).into_owned()
-}
-
-/// Overwrites each credential by asterisks, for a message that is shown in hex or only in part.
-pub(super) fn mask(payload: &[u8]) -> Vec<u8> {
-    let mut masked = payload.to_vec();
-    for span in find(payload, Source::Message) {
-        masked[span].fill(b'*');
-    }
-    masked
+    /// The same, but `requirepass x` is a setting.
+    Configuration,
 }
 
 /// The credentials in order. They do not overlap.
-fn find(data: &[u8], source: Source) -> Vec<Range<usize>> {
-    let mut scan = Scan { data, source, command: &[], is_in_quotes: false, parameters: Vec::new() };
+pub(super) fn find(data: &[u8], source: Source) -> Vec<Range<usize>> {
+    if source == Source::Message {
+        let is_password_message = data.starts_with(b"p\0\0\0") && data.len() > POSTGRES_HEADER_BYTES;
+        return match names::next_stem(data, 0) {
+            _ if is_password_message => Vec::from_iter(Some(POSTGRES_HEADER_BYTES..data.len())),
+            Some(_) => scan(data, source),
+            None => Vec::new(),
+        };
+    }
+    let (mut spans, mut end) = (Vec::new(), 0);
+    while let Some(stem) = names::next_stem(data, end) {
+        let start = memchr::memrchr(b'\n', &data[end..stem]).map_or(end, |it| end + it + 1);
+        end = unit_end(data, start);
+        spans.extend(scan(&data[start..end], source).into_iter().map(|it| start + it.start..start + it.end));
+    }
+    spans
+}
+
+/// Whether a variable or a field with this name has a credential.
+pub(super) fn names_credential(name: &[u8]) -> bool {
+    Name::of(name).is_some_and(|it| it != Name::Vague || name.ends_with(b"pass") || name.ends_with(b"pwd"))
+}
+
+/// The end of a line with its continuations, or of the private key that begins in it.
+fn unit_end(data: &[u8], start: usize) -> usize {
+    let mut ends = memchr::memchr_iter(b'\n', &data[start..]).map(|it| start + it);
+    let end = ends.find(|&end| !data[..end].ends_with(b"\\")).unwrap_or(data.len());
+    let line = data[start..end].trim_ascii_end();
+    if !line.ends_with(b"PRIVATE KEY-----") || memmem::find(line, b"-----END").is_some() {
+        return end;
+    }
+    let key = &data[end..data.len().min(end + KEY_BYTES_MAX)];
+    end + memmem::find(key, b"-----END").unwrap_or(key.len())
+}
+
+fn scan(data: &[u8], source: Source) -> Vec<Range<usize>> {
+    let mut scan =
+        Scan { data, source, command: &[], flags: &[], is_in_quotes: false, parameters: Vec::new() };
     let (mut spans, mut at) = (Vec::new(), 0);
     while let Some(&byte) = data.get(at) {
         let word = at..scan.skip(at, is_word);
@@ -55,7 +74,10 @@ fn find(data: &[u8], source: Source) -> Vec<Range<usize>> {
         if byte == b'\n' {
             scan.command = &[];
         }
-        spans.extend(found);
+        if b"|;\n".contains(&byte) && scan.before(at) != b'\\' {
+            scan.flags = &[];
+        }
+        spans.extend(found.filter(|span| !is_reference(data, span)));
         at = next;
     }
     spans
@@ -66,6 +88,8 @@ struct Scan<'a> {
     source: Source,
     /// The first word of the line, if it may be a command.
     command: &'a [u8],
+    /// Those that announce a password to the program that the line has named.
+    flags: &'static [&'static str],
     /// Whether an odd number of single quotes precedes.
     is_in_quotes: bool,
     /// The numbers in `password = $1`. The values of a statement's parameters follow its text.
@@ -96,7 +120,40 @@ impl Scan<'_> {
         if self.before(word.start) == b'$' && self.parameters.contains(&text) {
             return self.value(self.after(word.end, "=")?);
         }
-        self.by_form(word).or_else(|| self.argument(word)).or_else(|| self.field(word, Name::of(text)?))
+        self.flags = names::password_flags(text).unwrap_or(self.flags);
+        let found = self.by_form(word).or_else(|| self.option(word)).or_else(|| self.argument(word));
+        found.or_else(|| self.field(word, Name::of(text)?))
+    }
+
+    /// The password in `curl -u name:password`, `redis-cli -a password` or `mysql -ppassword`.
+    fn option(&self, word: &Range<usize>) -> Option<Range<usize>> {
+        let text = &self.data[word.clone()];
+        let is_short = |flag: &str| flag.len() == 2 && text.starts_with(b"-") && !text.starts_with(b"--");
+        // As in `curl -sfu`.
+        let is_alone = |flag: &&&str| {
+            text == flag.as_bytes()
+                || **flag == "-u" && is_short(flag) && text.ends_with(b"u") && self.byte(word.end) != b':'
+        };
+        let (flag, start) = match self.flags.iter().find(is_alone) {
+            Some(flag) => (flag, self.next_argument(word.end).or_else(|| self.after(word.end, "="))?),
+            None => (
+                self.flags.iter().find(|it| is_short(it) && text.starts_with(it.as_bytes()))?,
+                word.start + 2,
+            ),
+        };
+        let is_part = |byte| byte > b' ' && !b"\"'`\\".contains(&byte);
+        let value = self.quoted(start).unwrap_or_else(|| start..self.skip(start, is_part));
+        if !flag.to_lowercase().contains('u') {
+            return Some(value).filter(|it| self.byte(it.start) != b'-');
+        }
+        let password = value.start + memchr::memchr(b':', &self.data[value.clone()])? + 1;
+        self.quoted(password).filter(|_| password == value.end).or(Some(password..value.end))
+    }
+
+    /// The start of the next word of a command, which may be printed as a list of strings.
+    fn next_argument(&self, at: usize) -> Option<usize> {
+        let end = ["',", "\",", " "].iter().find_map(|it| self.after(at, it))?;
+        Some(self.skip(end, |byte| byte == b' '))
     }
 
     /// Tokens and keys that need no name.
@@ -125,7 +182,16 @@ impl Scan<'_> {
     /// What follows a command, a flag or a keyword after a space.
     fn argument(&self, word: &Range<usize>) -> Option<Range<usize>> {
         let text = &self.data[word.clone()];
-        let start = self.skip(self.after(word.end, " ")?, |byte| byte == b' ');
+        // The words of Redis's protocol, before they are decoded.
+        if self.source == Source::Message && is_any(text, &["AUTH"]) && self.before(word.start) == b'\n' {
+            let words = self.after(word.end, "\r\n$").map(|start| start..self.find(start, b"\r\n*"));
+            if words.is_some() {
+                return words;
+            }
+        }
+        let start = self
+            .next_argument(word.end)
+            .filter(|_| self.byte(word.end) == b' ' || text.starts_with(b"--"))?;
         let is_first = self.begins_line(word.start) && text == self.command;
         if is_first && (is_any(text, &["AUTH"]) || text == b"PASS" || text == b"AUTHENTICATE")
             || is_any(text, &["AUTH", "AUTH2"]) && is_any(self.command, &["HELLO", "MIGRATE"])
@@ -139,7 +205,7 @@ impl Scan<'_> {
             return self.quoted(start).filter(|_| is_any(verb, &["identified "]));
         }
         let is_flag = text.starts_with(b"--") && !text.starts_with(b"--no-");
-        let is_setting = names::is_setting(text) && (is_flag || self.source == Source::Message);
+        let is_setting = names::is_setting(text) && (is_flag || self.source != Source::Output);
         let is_pair = is_flag || is_any(self.command, &["HSET", "HMSET"]);
         let has_value = is_setting || is_pair && Name::of(text).is_some();
         (has_value && !(is_flag && self.byte(start) == b'-')).then(|| self.value(start))?
@@ -186,16 +252,17 @@ impl Scan<'_> {
             value
         } else if is_header && name != Name::Vague && self.begins_line(word.start) {
             start..self.line_end(start)
-        } else if is_header
-            && name == Name::Header
-            && self.data[word.clone()].iter().any(u8::is_ascii_uppercase)
-        {
-            start..self.skip(start, |byte| !b"\r\n\\\"'".contains(&byte))
+        } else if is_header && name.is_header_in_line(&self.data[word.clone()]) {
+            start..self.skip(start, |byte| !b"\r\n\\\"'`".contains(&byte))
         } else if is_quoted_name && is_colon
             || !is_colon && (start == end || separator > name_end && self.before(word.start) == b'\n')
             || is_header && start == end && self.data[word.start].is_ascii_uppercase() && name != Name::Vague
         {
             self.value(start)?
+        } else if is_header && start > end && name == Name::Password {
+            // A word with a digit is no prose.
+            self.value(start)
+                .filter(|it| self.data[it.clone()].iter().any(u8::is_ascii_digit) && it.len() > 4)?
         } else {
             // As in "invalid token: expired", or in `set password = excluded.password`.
             return None;
@@ -230,7 +297,7 @@ impl Scan<'_> {
             let is_number = digits > start && self.byte(digits) == b',';
             let is_part = |byte| byte > b' ' && !b"&\"'<\\".contains(&byte);
             let end = if is_number { digits } else { self.skip(start, is_part) };
-            let last = self.data[start..end].iter().rposition(|byte| !b",;)}]".contains(byte))?;
+            let last = self.data[start..end].iter().rposition(|byte| !b",;)}]`".contains(byte))?;
             Some(start..start + last + 1)
         })
     }
@@ -288,6 +355,19 @@ impl Scan<'_> {
     }
 }
 
+/// Whether a value only names a variable, as in a command, or is hidden already.
+fn is_reference(data: &[u8], span: &Range<usize>) -> bool {
+    let value = &data[span.clone()];
+    let last = value.rsplit(|&byte| byte == b' ').next().unwrap_or_default();
+    let is_in_name =
+        |byte: &u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b"_{}\"".contains(byte);
+    let name = last.strip_prefix(b"$").filter(|it| it.first().is_some_and(|it| !it.is_ascii_digit()));
+    name.is_some_and(|it| it.iter().all(is_in_name) || it.starts_with(b"("))
+        || last.starts_with(PLACEHOLDER.as_bytes())
+        || data[..span.start].ends_with(PLACEHOLDER.as_bytes())
+        || value == HIDDEN.as_bytes()
+}
+
 fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-'
 }
@@ -296,6 +376,6 @@ fn is_blank(byte: u8) -> bool {
     byte == b' ' || byte == b'\t'
 }
 
-/// The placeholder for a credential.
-pub(super) const HIDDEN: &str = "(hidden)";
+pub(super) const KEY_BYTES_MAX: usize = 16 << 10;
+const POSTGRES_HEADER_BYTES: usize = 5;
 const PARAMETERS_MAX: usize = 16;

@@ -2,7 +2,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::{HIDDEN, Source, hide, mask};
+use super::Source;
+use crate::redaction::{HIDDEN, Redaction, hide_forms as hide};
+
+fn mask(payload: &[u8]) -> Vec<u8> {
+    Redaction::new([], []).masked(payload).into_owned()
+}
 
 #[test]
 fn each_credential_is_hidden_and_the_text_around_it_stays() {
@@ -37,6 +42,9 @@ fn the_time_is_linear() {
     for piece in ["token=1,", "<token>", "a://b:", "password ", " ", "'", "bearer a.", "pass=[", "token:"] {
         hide(&piece.repeat(100_000), Source::Message);
     }
+    for piece in ["pass='\n", "curl \\\n", "-----BEGIN PRIVATE KEY-----\n"] {
+        hide(&piece.repeat(30_000), Source::Output);
+    }
 }
 
 proptest! {
@@ -45,6 +53,7 @@ proptest! {
         let text = pieces.concat();
         let shown = hide(&text, Source::Message);
         prop_assert!(!shown.contains(char::REPLACEMENT_CHARACTER));
+        prop_assert!(!hide(&text, Source::Output).contains(char::REPLACEMENT_CHARACTER));
         prop_assert_eq!(mask(text.as_bytes()).len(), text.len());
     }
 }
@@ -52,7 +61,7 @@ proptest! {
 #[rustfmt::skip]
 const PIECES: &[&str] = &[
     "password", "AUTH", "Cookie", "token", "bearer", "a", "é", "://", "@", ":", "=", " ", "\n", "'", "\"",
-    "\\", "$", "1", "<", ">", "[", "--",
+    "\\", "$", "1", "<", ">", "[", "--", "curl -u", "-p", "mysql ",
 ];
 const PLANTED: &[&str] = &[
     "GET / HTTP/1.1\r\nAuthorization: «Basic YTpi»\r\nHost: a",
@@ -62,6 +71,18 @@ const PLANTED: &[&str] = &[
     "X-Api-Key: «k1»",
     "X-CSRF-Token: «a b»",
     "curl -H 'Authorization: «Token abc»' a",
+    "curl -H 'X-Api-Key: «k1»' a",
+    "curl -H \"x-auth-token: «k1»\" a",
+    "The command `curl -s -u ann:«x» a` gave 7",
+    "/usr/bin/curl -sfu 'ann:«a b»' a",
+    "curl a \\\n  --user=ann:«x»",
+    "curl -uann:«x» a",
+    "Command '['curl', '-u', 'ann:«x»', 'a']' failed",
+    "['run', '--password', '«x»']",
+    "redis-cli -h a -a «x» ping",
+    "mysql -uroot -p«x» shop",
+    "logging in with password: «hunter2» now",
+    "*2\r\n$4\r\nAUTH\r\n$«1\r\nx»\r\n*1",
     "sent Bearer «mF_9.B5f-4» to a",
     "postgresql://me:«p@ss»@db/shop",
     "redis://:«x»@cache:6379",
@@ -112,6 +133,10 @@ const ORDINARY: &[&str] = &[
     "invalid token: expired",
     "failed authorization: no such user",
     "auth failed",
+    "curl a; docker run -u 1000:1000 a",
+    "curl -u ann:$PASSWORD -H \"Authorization: Bearer ${TOKEN}\" a?token=$(cat token)",
+    "db://me:@hidden:DB_PASSWORD@@host",
+    "invalid password: too short",
     "{'error': 'wrong password', 'code': 'x'}",
     "KeyError: 'password'",
     "the password's length is 3, and it isn't enough",

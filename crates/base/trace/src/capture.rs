@@ -39,7 +39,8 @@ pub const FILE: &str = "run.capture";
 /// Replaces the capture in `folder` by the trace `run.jsonl` and the log `log.txt`. A missing capture counts as
 /// empty, and lines that cannot be parsed are skipped.
 pub fn convert(folder: &Path) -> io::Result<()> {
-    convert_for(Subject::Lab, folder, &read(folder)?, ServerTraces::default(), &Redaction::default()).map(drop)
+    convert_for(Subject::Lab, folder, &read(folder)?, ServerTraces::default(), &Redaction::default())
+        .map(drop)
 }
 
 /// Like [`convert`], but the trace includes the servers' own traces in the folder, which move to `servers/`.

@@ -10,7 +10,8 @@ use crate::output::Output;
 use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult, failed_tests};
 use crate::runner::{self, Format};
 use crate::{
-    FOLDER, Suite, ctest, go, go_plan, gradescope, junit, libtest, nextest, preparation, reporters, tap, verdicts,
+    FOLDER, Suite, ctest, go, go_plan, gradescope, junit, libtest, nextest, preparation, reporters, tap,
+    verdicts,
 };
 
 /// One command of a suite.

@@ -11,11 +11,10 @@ import base64
 import re
 from dataclasses import dataclass, field
 from datetime import datetime
-from pathlib import Path
 
 from ovid_grader.intake.archives import composed
 from ovid_grader.lab.cases import UsageError
-from ovid_master.system.text import readable
+from ovid_master.system.text import open_utf8
 
 SUBMISSION = re.compile(r"""['"]?([^\s#'":][^'":]*)['"]?:(?: +&\w+)?""")
 FIELD = re.compile(r"  :?(\w+):(?: +(.*))?")
@@ -35,20 +34,21 @@ def read(path: str) -> dict[str, Submission]:
     found: dict[str, Submission] = {}
     anchors: dict[str, str] = {}
     current, section, last_field = Submission(), "", ""
-    for line in map(str.rstrip, readable(Path(path).read_bytes()).split("\n")):
-        if match := SUBMISSION.fullmatch(line):
-            current, section = found.setdefault(match[1], Submission()), ""
-        elif match := FIELD.fullmatch(line):
-            section, last_field = match[1], ""
-            if section == "created_at":
-                current.created_at = _time(_resolved(match[2] or "", anchors))
-        elif section == "submitters" and (match := SUBMITTER_FIELD.fullmatch(line)):
-            if match[1] or not current.submitters:
-                current.submitters.append({})
-            last_field = match[2]
-            current.submitters[-1][last_field] = _resolved(match[3] or "", anchors)
-        elif last_field and line.startswith(" " * 6):
-            current.submitters[-1][last_field] += " " + line.strip()
+    with open_utf8(path) as file:
+        for line in map(str.rstrip, file):
+            if match := SUBMISSION.fullmatch(line):
+                current, section = found.setdefault(match[1], Submission()), ""
+            elif match := FIELD.fullmatch(line):
+                section, last_field = match[1], ""
+                if section == "created_at":
+                    current.created_at = _time(_resolved(match[2] or "", anchors))
+            elif section == "submitters" and (match := SUBMITTER_FIELD.fullmatch(line)):
+                if match[1] or not current.submitters:
+                    current.submitters.append({})
+                last_field = match[2]
+                current.submitters[-1][last_field] = _resolved(match[3] or "", anchors)
+            elif last_field and line.startswith(" " * 6):
+                current.submitters[-1][last_field] += " " + line.strip()
     if not found:
         raise UsageError("submission_metadata.yml lists no submissions; export them from Gradescope again")
     for submission in found.values():

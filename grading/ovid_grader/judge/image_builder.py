@@ -22,7 +22,7 @@ from ovid_grader.judge.findings import Blame
 from ovid_grader.judge.image_budget import Budget
 from ovid_grader.judge.submission import NETWORK_WORDS, BuildFailed, Submission
 from ovid_grader.sandbox.view import copy_tree
-from ovid_master.system.text import printable, readable
+from ovid_master.system.text import open_utf8, printable
 
 # A builder gives one status for all failures. An upload that prints these words gains no points by it.
 FULL_DISK = "no space left on device"
@@ -88,8 +88,8 @@ class Builder:
         if not os.path.isfile(source):
             raise BuildFailed(printable(f"{recipe.dockerfile}: not a file"))
         copy = os.path.join(tempfile.mkdtemp(dir=self._submission.work), "Dockerfile")
-        # A character takes at most four bytes, and a line end eight, so a text that is cut here is too long.
-        text = readable(scripts.head(source, 8 * (dockerfile.CHARACTERS_MAX + 2)))
+        with open_utf8(source) as file:
+            text = file.read(dockerfile.CHARACTERS_MAX + 1)
         try:
             Path(copy).write_bytes(dockerfile.restricted(text, self._bases, recipe.arguments).encode())
         except ValueError as error:

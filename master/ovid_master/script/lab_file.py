@@ -20,7 +20,7 @@ FILE = "lab.json"
 # What a verb does.
 START, SEND, CRASH, CRASH_LATER, AWAIT = "start", "send", "crash", "crash later", "await"
 DOES = (SEND, START, CRASH, CRASH_LATER, AWAIT)
-# The recipient of a line. Without written ids the master chooses: head and tail are the highest and the lowest living id.
+# The recipient of a line. If the script names none, head and tail are the highest and the lowest living id.
 BY_ID, HEAD, TAIL, NTH = "id", "head", "tail", "nth"
 TARGETS = (HEAD, TAIL, NTH)
 # How long the master waits for an answer: until it is there, for the pause after the line at most, or not at all.

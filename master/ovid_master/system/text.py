@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import unicodedata
+from typing import IO
 
 # The encoding for each byte order mark. If one mark begins with another, the longer one comes first.
 MARKS = {
@@ -71,9 +72,9 @@ def plain(data: bytes) -> str:
     return text if "\n" in text else text.replace("\r", "\n")
 
 
-def readable(data: bytes) -> str:
-    """Like `plain`, but all lines end in a bare newline, and invalid bytes are replaced."""
-    return in_utf8(data).decode("utf-8", "replace").replace("\r\n", "\n").replace("\r", "\n")
+def open_utf8(path: str) -> IO[str]:
+    """Opens a file that may be too large to read at once. It skips a byte order mark, and replaces invalid bytes."""
+    return open(path, encoding="utf-8-sig", errors="replace")
 
 
 def mark_of(data: bytes) -> bytes:

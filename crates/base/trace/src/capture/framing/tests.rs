@@ -46,10 +46,7 @@ fn an_http_message_is_one_message_and_a_streamed_chunk_another() {
     let [sent, answered] =
         decoded([stream(&[&post[..20], &format!("{}{get}", &post[20..]), cut_short]), stream(&replies)]);
     assert_eq!(sent.iter().map(|it| &it.0).collect::<Vec<_>>(), [post, get, cut_short].map(str::as_bytes));
-    assert_eq!(
-        answered.iter().map(|it| &it.0).collect::<Vec<_>>(),
-        replies.each_ref().map(|it| it.as_bytes())
-    );
+    assert_eq!(answered.iter().map(|it| &it.0).collect::<Vec<_>>(), replies.each_ref().map(String::as_bytes));
     assert_eq!(sent[0].1, "POST /put | POST /put?a=1\na\nb\\x00\n\nHost: x\ncontent-length: 4");
     assert!(answered[0].1.starts_with("HTTP 200 | "));
 }

@@ -203,10 +203,10 @@ class Runners(WithSuite):
 
     def test_build_tools_behind_a_script_run_and_name_their_tests(self):
         xml = "<testsuite><testcase classname='A' name='b'/></testsuite>"
-        report = "build/test-results/test/TEST-A.xml"
-        for name, text in ("new", xml), (report, xml), ("settings.gradle", ""), ("go.mod", ""):
+        report, state = "build/test-results/test/TEST-A.xml", "build/test-results/test/binary/results.bin"
+        for name, text in ("new", xml), (report, xml), (state, ""), ("settings.gradle", ""), ("go.mod", ""):
             self.put(name, text)
-        self.put("gradlew", f"#!/bin/sh\n[ -e {report} ] || cp new {report}\n")
+        self.put("gradlew", f"#!/bin/sh\n[ -e {state} ] || cp new {report}\n")
         verbose = r"=== RUN   TestA\n--- PASS: TestA (0s)\nPASS\n"
         self.put("bin/go", f'#!/bin/sh\n[ "$*" != "test -v -count=1 ./..." ] || printf "{verbose}"\n')
         self.put("all", "#!/bin/sh\n./gradlew build && go test ./...\n")

@@ -31,8 +31,9 @@ impl BuildTools {
     pub(super) fn forget_results(self, command: &mut Command) {
         let mut steps = String::new();
         if self.has_gradle {
-            // A task whose outputs are missing is not up to date.
-            steps += "find . -path '*/test-results/*' -name 'TEST-*.xml' -exec rm -f {} + 2>/dev/null || :; ";
+            // A task with missing outputs is not up to date. Its XML stays, since a test may have such data.
+            steps += "find . -name src -prune -o -path '*/test-results/*/binary/*.bin' ";
+            steps += "-exec rm -f {} + 2>/dev/null || :; ";
             steps += "export GRADLE_OPTS=\"${GRADLE_OPTS-} -Dorg.gradle.caching=false\"; ";
         }
         if self.has_maven_cache {

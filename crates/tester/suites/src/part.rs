@@ -201,20 +201,7 @@ impl Part {
                     self.judge_silence(&mut reading, suite, ending);
                 }
             }
-            Source::Junit(path) => {
-                let reported = std::mem::take(&mut reading.tests);
-                reading.has_ended = false;
-                for xml in outputs.reports(path)? {
-                    match junit::read(&xml) {
-                        Ok(found) => reading.append("", found),
-                        Err(error) => doubt = Some(format!("{} is not JUnit XML: {error}.", path.display())),
-                    }
-                }
-                // The XML of most plugins has only the last try of a test.
-                if !reading.has_failure() {
-                    reading.tests.extend(reported.into_iter().filter(|it| it.outcome == Outcome::Failed));
-                }
-            }
+            Source::Junit(path) => doubt = add_reports(&mut reading, outputs, path)?.or(doubt),
             Source::Gradescope { paths, may_print } => {
                 let json = first_written(outputs, paths)?.or_else(|| may_print.then(|| printed[0].text()));
                 match json.map(|json| gradescope::read(&json)) {
@@ -417,6 +404,23 @@ pub fn is_runner_report(path: &Path) -> bool {
     let is_of_nextest = path.ancestors().nth(2).is_some_and(|folder| folder.ends_with("target/nextest"));
     let has_folder = ["surefire-reports", "failsafe-reports", "test-results"].into_iter().any(is_in);
     junit::is_xml(path) && (is_in(FOLDER) || is_of_console || is_of_nextest || is_of_java && has_folder)
+}
+
+/// Replaces the tests of the reporters with those of the XML in `results`. Returns why some may be missing.
+fn add_reports(reading: &mut Reading, outputs: &impl Outputs, results: &Path) -> io::Result<Option<String>> {
+    let (reported, mut doubt) = (std::mem::take(&mut reading.tests), None);
+    reading.has_ended = false;
+    for xml in outputs.reports(results)? {
+        match junit::read(&xml) {
+            Ok(found) => reading.append("", found),
+            Err(error) => doubt = Some(format!("{} is not JUnit XML: {error}.", results.display())),
+        }
+    }
+    // The XML of most plugins has only the last try of a test.
+    if !reading.has_failure() {
+        reading.tests.extend(reported.into_iter().filter(|it| it.outcome == Outcome::Failed));
+    }
+    Ok(doubt)
 }
 
 fn first_written(outputs: &impl Outputs, paths: &[PathBuf]) -> io::Result<Option<String>> {

@@ -113,7 +113,7 @@ class Hosts(WithServers):
         self.put("system.toml", file)
         self.passes()
         self.put("system.toml", "date = 2024-01-01\n" + file)
-        self.assertIn("starts on 2024-01-01. Set `date", self.ovid("--seed", 1, status=1))
+        self.assertIn("starts on 2024-01-01. Pass --date", self.ovid("--seed", 1, status=1))
         self.put("system.toml", time.strftime("date = '%F'\n", time.gmtime(time.time() + 86400)) + file)
         self.passes()
 

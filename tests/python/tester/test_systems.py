@@ -44,7 +44,8 @@ class Register(InFolder):
             "--seeds", 100, "--jobs", 2, "--shrink-limit", 600, "--junit", "junit.xml", status=1
         )
         shown = report["shown"]
-        self.assertRegex("\n".join(shown["faults"]), r"power-loss.*\n.*n1 lost \d+ bytes of /tmp/node/log")
+        lost = r"(?s)power-loss.*\n.*n1 lost (\d+ bytes|the creation) of /tmp/node/log"
+        self.assertRegex("\n".join(shown["faults"]), lost)
         self.assertIn("failed: op ", Path(shown["page"]).read_text())
         failure = ET.parse(self.folder / "junit.xml").find("testsuite/testcase/failure")
         self.assertIn(shown["replay"], failure.text)

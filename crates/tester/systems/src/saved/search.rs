@@ -61,7 +61,7 @@ pub(crate) fn search_around(
 /// Shrinking cannot drop a fault that has only shifted the timing, but a trigger finds its moment without it.
 pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Result<Failure> {
     let numbers: Vec<_> = (1..).filter(|&it| !is_near_replay(&failure, it)).take(SAMPLES_MAX).collect();
-    let mut budget = session.budget_for_explaining();
+    let mut budget = Budget::new(session.settings.shrink_limit);
     for smaller in reductions(&failure) {
         let (failures, _) = sample(session, &smaller, &numbers[..SAMPLES_MIN], 2, &mut budget)?;
         if failures == 2 {

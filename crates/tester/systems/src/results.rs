@@ -53,10 +53,7 @@ pub(crate) fn write(
     remarks: impl Iterator<Item = String>,
     gaps: &[String],
 ) -> anyhow::Result<Shown> {
-    let describe = |(at, text): (Time, &str)| {
-        Some(format!("{:7.3} s  {}", at.since(Time::ZERO).as_secs_f64(), text.strip_prefix("fault ")?))
-    };
-    let faults: Vec<_> = recording.tape.observations().filter_map(describe).collect();
+    let faults = describe_faults(recording);
     let (mut report, run) = review(session.subject, recording);
     reword(&mut report, args, session.subject, recording, gaps);
     let mut lines = vec![report.verdict()];
@@ -128,6 +125,13 @@ pub(crate) fn write(
         run: args.for_grader.then(|| recording.for_grader()),
         text: lines.join("\n"),
     })
+}
+
+fn describe_faults(recording: &Recording) -> Vec<String> {
+    let describe = |(at, text): (Time, &str)| {
+        Some(format!("{:7.3} s  {}", at.since(Time::ZERO).as_secs_f64(), text.strip_prefix("fault ")?))
+    };
+    recording.tape.observations().filter_map(describe).collect()
 }
 
 /// The page of a lab has no story, and its trace follows the rules of the master.

@@ -73,9 +73,10 @@ fn resolve(root: &Path, path: &Path) -> Option<PathBuf> {
     fs::canonicalize(path).ok().filter(|path| path.starts_with(root))
 }
 
-/// The files and folders in `folder`, sorted by name.
+/// The visible files and folders in `folder`, sorted by name.
 fn entries(root: &Path, folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let paths = fs::read_dir(folder).into_iter().flatten().flatten();
+    let paths = paths.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b".")).map(|it| it.path());
     let mut paths: Vec<PathBuf> = paths.filter(|path| resolve(root, path).is_some()).collect();
     paths.sort();
     paths

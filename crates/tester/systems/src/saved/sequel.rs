@@ -44,7 +44,7 @@ pub(super) fn find(session: &Session<'_>, failure: &Failure) -> anyhow::Result<V
     Ok(sequel)
 }
 
-/// A line of the sequel that is still in the program, but that none of the attempts reaches.
+/// A line of the sequel that is still in the program, but that none of the first attempts reaches.
 pub(super) fn first_missed<'a>(
     session: &Session<'_>,
     failure: &'a Failure,
@@ -52,7 +52,7 @@ pub(super) fn first_missed<'a>(
 ) -> anyhow::Result<Option<&'a SavedHold>> {
     let mut missed: Vec<_> = failure.sequel.iter().filter_map(|it| Some((it, it.intact_line()?))).collect();
     let mut has_code = SortedSet::new();
-    for number in 0..=attempts {
+    for number in 0..=attempts.min(ATTEMPTS_MAX) {
         if missed.is_empty() {
             break;
         }
@@ -103,6 +103,8 @@ fn name(path: &str) -> &str {
 /// After one place, and after all.
 const RUN_LINES_MAX: usize = 3;
 pub(super) const LINES_MAX: usize = 6;
+/// Each style twice. These runs cannot use snapshots.
+const ATTEMPTS_MAX: u64 = 8;
 const FILES_MAX: usize = 200;
 
 #[cfg(test)]

@@ -128,20 +128,27 @@ pub(super) fn symptom_of(system: &System, run: &Recording) -> Option<String> {
     Some(match run.symptom.as_ref()? {
         Symptom::Violation => "violation".to_owned(),
         Symptom::Sanitizer => "sanitizer".to_owned(),
-        Symptom::Trouble(text) => format!("{:016x}", ovid_engine::hash(&system.redaction.name(text))),
+        Symptom::Trouble(text) => format!("{:016x}", ovid_engine::hash(&redacted(system, run, text))),
     })
 }
 
 /// The first line of the first finding, and the last line of the output that it quotes.
 fn finding(session: &Session<'_>, recording: &Recording) -> String {
     let findings = session.subject.report(recording).findings;
-    let mut redaction = session.subject.redaction.clone();
-    recording.evidence.failed_tests().take(1).for_each(|test| redaction.except_name(&test.name));
-    let text = redaction.text(findings.first().map_or("", |it| &it.what));
+    let text = redacted(session.subject, recording, findings.first().map_or("", |it| &it.what));
     let mut lines = text.lines().map(str::trim);
     let ends = [lines.next(), lines.rfind(|line| line.starts_with('|'))].into_iter().flatten();
     let ends: Vec<String> = ends.map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect();
     printable(&ends.join(" "), "").into_owned()
+}
+
+/// A text about a run, in which its failed test keeps its identity.
+fn redacted(system: &System, run: &Recording, text: &str) -> String {
+    let mut redaction = system.redaction.clone();
+    if let Some(test) = run.evidence.failed_tests().next() {
+        redaction.except_name(&test.name);
+    }
+    redaction.text(text).into_owned()
 }
 
 /// Of the hosts that a fault concerns, takes the one with the rarest and latest work.

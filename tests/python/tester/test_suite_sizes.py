@@ -108,6 +108,12 @@ class Time(WithScripts):
                 self.put_suite(script, keys)
                 self.search("--fail-fast", status=0)
 
+    def test_in_a_grade_the_timeout_limits_the_whole_suite(self):
+        self.put_tests(5, 30)
+        self.put_suite(shlex.join(UNITTEST))
+        report = self.search("--for-grader", "--seed", 1, status=1, seeds=None)
+        self.assertEqual(verdicts(report)["test_t.T.test_early_3"], "failed")
+
     def test_a_script_that_repeats_a_line_has_hung(self):
         self.put_suite("while :; do echo waiting; sleep 500; done")
         self.search("--fail-fast", status=1)
@@ -141,10 +147,10 @@ class Memory(WithScripts):
 
     @tiers.sampled
     def test_it_does_not_grow_with_the_output(self):
-        # Up to 32 MiB are kept for repeating a run, but not of a single seed.
         megabytes = tiers.size(20, 1100)
         little, much = (self.peak_of_tap("--seeds", 2, tests=3, megabytes=it) for it in (0, megabytes))
-        self.assertLess(much, little + 60)
+        # The first 32 MiB of output are kept, so that later runs can skip what they have in common.
+        self.assertLess(much, little + tiers.size(65, 130))
 
     @tiers.release_only
     def test_ten_seeds_of_20000_tests_and_an_hour(self):

@@ -90,11 +90,11 @@ class Suites(Secrets):
         renewed = ["--saved=ovid-regressions", "--jobs=1", *command[:-1], "n3w-value"]
         self.assertIn("still fails", self.ovid(*renewed, status=1, API_TOKEN="n3w-value"))
 
-        # No variable has this one, so only the last line on the terminal can repeat the run.
+        # No variable has this one, so only the command on the terminal can repeat the run.
         text = self.ovid(
             "--seed=1", "--json=r.json", "--", "sh", "-c", "! echo curl -u ann:pa55word", status=1
         )
-        (replay,) = [line for line in text.splitlines() if "pa55word" in line]
+        (replay,) = {line.strip() for line in text.splitlines() if "pa55word" in line}
         self.check_hidden("pa55word", "")
         self.assertNotIn("NOT THE SAME", self.ovid("--json=r.json", *shlex.split(replay)[2:], status=1))
         self.assertIn(

@@ -35,9 +35,9 @@ pub fn work_of(engine: &Engine) -> Duration {
     Duration::from_micros(engine.work() * STEP_WORK_US) + engine.busy_time() * BUSY_FACTOR
 }
 
-// These fit a Python suite, Python servers under faults and a shell script within a factor of three.
+// These are rough: they were fitted to a Python suite, Python servers under faults and a shell script.
 /// For its files, its snapshot and its verdict.
 const RUN_WORK: Duration = Duration::from_millis(100);
-const STEP_WORK_US: u64 = 150;
+const STEP_WORK_US: u64 = 200;
 /// Calls take about so many times as long as their virtual time.
 const BUSY_FACTOR: u32 = 3;

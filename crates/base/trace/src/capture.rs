@@ -36,8 +36,8 @@ use crate::{Event, What};
 /// The name of the capture in a run's folder.
 pub const FILE: &str = "run.capture";
 
-/// Replaces the capture in `folder` by the trace `run.jsonl` and the log `log.txt`. A missing capture counts as
-/// empty, and lines that cannot be parsed are skipped.
+/// Replaces the capture in `folder` by the trace `run.jsonl` and the log `log.txt`. A missing capture counts
+/// as empty, and lines that cannot be parsed are skipped.
 pub fn convert(folder: &Path) -> io::Result<()> {
     convert_for(Subject::Lab, folder, &read(folder)?, ServerTraces::default(), &Redaction::default())
         .map(drop)

@@ -17,7 +17,6 @@ pub mod page;
 #[cfg(feature = "tester")]
 pub mod plot;
 mod read;
-#[cfg(feature = "tester")]
 pub mod redaction;
 pub mod shiviz;
 pub mod stats;

@@ -12,7 +12,8 @@ mod postgres;
 mod proxy;
 mod redis;
 mod side;
-#[cfg(all(test, feature = "tester"))]
+#[cfg(test)]
+#[cfg(feature = "tester")]
 mod tests;
 mod text;
 mod tls;

@@ -120,8 +120,8 @@ impl Record {
     }
 }
 
-/// The master writes a byte that is not UTF-8 as a lone surrogate (PEP 383), which only a byte string can hold.
-/// The result shows such a byte as `\xff`.
+/// The master writes a byte that is not UTF-8 as a lone surrogate (PEP 383), which only a byte string can
+/// hold. The result shows such a byte as `\xff`.
 fn escaped_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     struct Text;
 

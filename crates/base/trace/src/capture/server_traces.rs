@@ -28,6 +28,10 @@ pub(super) fn take(folder: &Path, origin_ns: u64) -> io::Result<ServerTraces> {
     let (mut paths, mut bytes) = (Vec::new(), 0_u64);
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
+        // A conversion that has failed may have left a part of its result.
+        if entry.file_name() == "run.jsonl" {
+            continue;
+        }
         // The type is that of a link itself, so no link is followed and no pipe is opened.
         if entry.path().extension().is_some_and(|it| it == "jsonl") && entry.file_type()?.is_file() {
             bytes = bytes.saturating_add(entry.metadata()?.len());

@@ -63,7 +63,8 @@ fn a_redis_command_is_one_message_even_around_a_snapshot() {
     let expected = [&values[..], &[snapshot, command.as_bytes()]].concat();
     assert_eq!(replies.iter().map(|it| &it.0[..]).collect::<Vec<_>>(), expected);
     assert_eq!(commands[0], (command.into(), r#"SET | set k "a\r\nb""#.into()));
-    let shown: Vec<_> = replies[..3].iter().map(|it| &it.1).collect();
+    let [_, replies] = decoded([stream(&[command.repeat(3)]), stream(&values[..3])]);
+    let shown: Vec<_> = replies.iter().map(|it| &it.1).collect();
     assert_eq!(shown, ["reply | (nil)", "error | ERR no", "reply | [5]"]);
 }
 

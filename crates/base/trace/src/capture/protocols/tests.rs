@@ -1,5 +1,4 @@
 //! Conversations in each protocol, and what holds for any bytes. `test_page.py` has real programs.
-#![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
 
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -10,6 +10,7 @@ import unittest
 from dataclasses import replace
 from unittest import mock
 
+import packages  # noqa: F401
 from grading_support import SERVE, InSandbox, grade, write_submission
 
 from ovid_grader.judge.script_run import _answer_bytes

@@ -22,7 +22,7 @@ use serde_json::json;
 
 /// Benchmark parameters.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     pub members: Vec<usize>,
     /// How many members to kill, one at a time.
     pub kills: usize,
@@ -79,7 +79,7 @@ const WARM_UP: Duration = Duration::from_secs(35);
 const KEY: &str = "b3ZpZCBiZW5jaCBnb3NzaXAga2V5IG9mIDMyIGJ5dGU=";
 
 /// Measures each cluster size, first with ovid and then with Serf.
-pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
+pub(crate) fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
     let head = [
         "members",
         "program",

@@ -46,7 +46,7 @@ use self::programs::{Counts, Programs, WorkloadState};
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub(crate) struct Report {
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// How long the client programs ran.
@@ -59,7 +59,7 @@ pub struct Report {
 
 /// The daemons must agree within this time after the last fault. It is long enough for members that have lost
 /// contact to reconnect, which they attempt at least every 15 s.
-pub const SETTLE_LIMIT: Duration = Duration::from_secs(30);
+pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 /// The timeout for all daemons to start and discover each other.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,7 +68,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRAMS_SEED: u64 = 0x6055_1b00;
 
 /// Runs a cluster under fault injection. An error means that the run was inconclusive.
-pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+pub(crate) fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     create_folder(&options.folder)?;
     let journal = Arc::new(Journal::create(&options.folder)?);
     let workload = Arc::new(WorkloadState::new(options.servers));

@@ -53,7 +53,7 @@ use crate::proto::{ErrorCode, Message, Route, conversations, put_frame};
 
 /// Options of a client.
 #[derive(Clone, Debug)]
-pub struct ClientOptions {
+pub(crate) struct ClientOptions {
     /// The user's name.
     pub name: String,
     /// The user's password.
@@ -80,7 +80,7 @@ pub struct ClientOptions {
 
 impl ClientOptions {
     /// The default options, with which the client detects a dead server within 1.2 s.
-    pub fn new(name: impl Into<String>, password: impl Into<Bytes>, servers: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(name: impl Into<String>, password: impl Into<Bytes>, servers: Vec<SocketAddr>) -> Self {
         Self {
             name: name.into(),
             password: Secret(password.into()),
@@ -111,7 +111,7 @@ pub(crate) enum ClientOutput {
 
 /// An event for the program that uses a client.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ClientEvent {
+pub(crate) enum ClientEvent {
     /// The client is logged in.
     LoggedIn { server: SocketAddr },
     /// The connection is lost. The client looks for another server.
@@ -157,7 +157,7 @@ pub enum ClientEvent {
 
 /// The response to a request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// The request succeeded.
     Done,
     /// The request failed. With [`ErrorCode::Unknown`] it may have succeeded.
@@ -182,7 +182,7 @@ pub enum Answer {
 
 /// The recipient of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Recipient {
+pub(crate) enum Recipient {
     /// A user, by name.
     User(String),
     /// A group, by name.
@@ -190,7 +190,7 @@ pub enum Recipient {
 }
 
 #[derive(Debug)]
-pub struct Client {
+pub(crate) struct Client {
     options: ClientOptions,
     rng: Rng,
     now: Time,
@@ -227,7 +227,7 @@ pub struct Client {
 impl Client {
     /// Creates a disconnected client; call [`Client::connect`] next. `rng` must have a different seed for
     /// each client, because the id of the client instance is drawn from it.
-    pub fn new(options: ClientOptions, mut rng: Rng) -> Self {
+    pub(crate) fn new(options: ClientOptions, mut rng: Rng) -> Self {
         let instance = new_instance(&mut rng);
         let (servers, must_register) = (options.servers.clone(), options.register);
         let send_queue = SendQueue::new(options.window);
@@ -256,7 +256,7 @@ impl Client {
     }
 
     /// Sends a message as soon as the window allows. Returns the ticket by which events refer to it.
-    pub fn send(&mut self, now: Time, to: Recipient, payload: impl Into<String>) -> u64 {
+    pub(crate) fn send(&mut self, now: Time, to: Recipient, payload: impl Into<String>) -> u64 {
         self.now = now;
         let payload = payload.into();
         if payload.len() > PAYLOAD_BYTES_LIMIT {
@@ -275,7 +275,7 @@ impl Client {
 
     /// Marks everything up to this message as read. If the client has since moved to another cluster, the
     /// original cluster is notified when the client returns to it.
-    pub fn acknowledge(&mut self, now: Time, location: &MessageLocation) {
+    pub(crate) fn acknowledge(&mut self, now: Time, location: &MessageLocation) {
         self.now = now;
         self.mark_read(location);
         self.flush();
@@ -283,7 +283,7 @@ impl Client {
 
     /// Sends any `Route` as a request, and fills in its id. Returns the request number, which the response
     /// will carry. If there is no connection or it breaks, the response is [`Answer::Failed`].
-    pub fn ask(&mut self, now: Time, mut route: Route) -> u64 {
+    pub(crate) fn ask(&mut self, now: Time, mut route: Route) -> u64 {
         self.now = now;
         self.requests += 1;
         let request = self.requests;
@@ -315,7 +315,7 @@ impl Client {
     }
 
     /// The time at which [`Client::timeout`] has to be called next.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         let retry_at = if self.is_logged_in() { self.send_queue.retry_at() } else { None };
         let acknowledge_at = if self.is_logged_in() { self.acknowledge_at } else { None };
         [self.link.deadline(&self.options), retry_at, acknowledge_at].into_iter().flatten().min()

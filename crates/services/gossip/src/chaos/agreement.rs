@@ -13,7 +13,7 @@ use crate::daemon::model::{MemberState, Status};
 
 /// An entry of a daemon's member list.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct ListedMember {
+pub(crate) struct ListedMember {
     pub name: String,
     pub address: SocketAddr,
     pub state: MemberState,
@@ -21,7 +21,7 @@ pub struct ListedMember {
 
 /// An entry of a daemon's service list.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct ListedService {
+pub(crate) struct ListedService {
     pub id: String,
     pub member: String,
     pub address: String,
@@ -30,14 +30,14 @@ pub struct ListedService {
 
 /// One daemon's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub(crate) struct Known {
     pub members: Vec<ListedMember>,
     pub services: Vec<ListedService>,
 }
 
 /// A service as its client program registered it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Offer {
+pub(crate) struct Offer {
     pub port: u16,
     pub health: Status,
 }
@@ -45,18 +45,18 @@ pub struct Offer {
 /// The possible states of each service, by service id. `None` means not registered. A service has several
 /// possible states after a request that got no response, because that request may or may not have taken
 /// effect.
-pub type Offers = BTreeMap<String, Vec<Option<Offer>>>;
+pub(crate) type Offers = BTreeMap<String, Vec<Option<Offer>>>;
 
 /// The actual state of a member.
 #[derive(Clone, Debug)]
-pub struct Truth {
+pub(crate) struct Truth {
     pub address: SocketAddr,
     pub offers: Offers,
 }
 
 /// Describes every way in which the daemons' views differ from the actual state or from each other. `None` in
 /// `known` stands for a daemon that did not respond.
-pub fn differences(truth: &[Truth], known: &[Option<Known>]) -> Vec<String> {
+pub(crate) fn differences(truth: &[Truth], known: &[Option<Known>]) -> Vec<String> {
     let mut differences = Vec::new();
     for (daemon, known_here) in known.iter().enumerate() {
         let Some(here) = known_here else {

@@ -15,13 +15,13 @@ use crate::daemon::Key;
 
 /// The settings shared by all daemons.
 #[derive(Debug)]
-pub struct Daemons {
+pub(crate) struct Daemons {
     key: String,
     workload: Arc<WorkloadState>,
 }
 
 impl Daemons {
-    pub fn new(seed: u64, workload: &Arc<WorkloadState>) -> Self {
+    pub(crate) fn new(seed: u64, workload: &Arc<WorkloadState>) -> Self {
         let mut key = [0; 32];
         let mut rng = Rng::new(seed);
         key.fill_with(|| u8::try_from(rng.below(256)).expect("a byte"));

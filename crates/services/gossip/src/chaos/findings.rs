@@ -12,7 +12,7 @@ use super::timeline::{Contact, Timeline};
 
 /// An event that a client program published and that the local daemon acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Published {
+pub(crate) struct Published {
     pub event: u64,
     pub by: usize,
     /// The life of the publisher's daemon in which the event was accepted.
@@ -23,7 +23,7 @@ pub struct Published {
 
 /// An interval in which daemon `by` did not list a live, reachable `member` as alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Missing {
+pub(crate) struct Missing {
     pub by: usize,
     pub member: usize,
     pub from: Duration,
@@ -31,7 +31,7 @@ pub struct Missing {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// The longest interval in which a live, reachable member was missing.
     pub missing: Missing,
     /// False positives: how often a daemon wrongly declared a member dead after that member had been
@@ -52,14 +52,14 @@ pub struct Findings {
 /// The longest time for which a live, reachable member may be missing from a daemon's view. It is enough for
 /// two members that have declared each other dead to reconnect (at most 15 s, the maximum backoff in
 /// `daemon::cluster::contacts`) and for their refutations to spread (a few seconds).
-pub const MISSING_MAX: Duration = Duration::from_secs(20);
+pub(crate) const MISSING_MAX: Duration = Duration::from_secs(20);
 /// How long a daemon may take to detect a failure. The limit allows for the slowest case: an isolated daemon
 /// waits 30 s and then suspects the other members once more before it declares them dead.
-pub const NOTICE_MAX: Duration = Duration::from_secs(45);
+pub(crate) const NOTICE_MAX: Duration = Duration::from_secs(45);
 /// An event must be delivered to every member that stays reachable from the publisher for this long. This is
 /// enough even for a member that missed the gossip: probes run every second, and their state digests reveal
 /// the missed event.
-pub const DUE_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const DUE_AFTER: Duration = Duration::from_secs(5);
 /// A daemon treats the events that it receives in its first 10 s as history, and runs no handlers for them.
 /// This constant adds a second of margin.
 const HISTORY_WINDOW: Duration = Duration::from_secs(11);
@@ -69,7 +69,7 @@ const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
 impl Findings {
     /// Checks the records of a run with `members` members.
-    pub fn new(members: usize, records: &[Record], published: &[Published], end: Duration) -> Self {
+    pub(crate) fn new(members: usize, records: &[Record], published: &[Published], end: Duration) -> Self {
         let timeline = Timeline::new(members, records, end);
         let mut findings = Self::default();
         let mut notice = Vec::new();

@@ -17,7 +17,7 @@ use ovid_testbed::chaos::members::{member_of, name_of};
 
 /// Reads the logs of all daemons until `close` is called.
 #[derive(Debug)]
-pub struct LogReader {
+pub(crate) struct LogReader {
     ending: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
@@ -34,11 +34,11 @@ struct Log {
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The prefix of event names.
-pub const EVENT: &str = "event-";
+pub(crate) const EVENT: &str = "event-";
 
 impl LogReader {
     /// Starts tailing `paths`, which are indexed by member.
-    pub fn start(journal: &Arc<Journal>, paths: Vec<PathBuf>) -> anyhow::Result<Self> {
+    pub(crate) fn start(journal: &Arc<Journal>, paths: Vec<PathBuf>) -> anyhow::Result<Self> {
         let ending = Arc::new(AtomicBool::new(false));
         let (journal, is_ending) = (Arc::clone(journal), Arc::clone(&ending));
         let log = |(member, path)| Log { member, path, file: None, rest: Vec::new(), life: 0 };

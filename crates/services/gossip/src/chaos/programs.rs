@@ -23,7 +23,7 @@ use crate::daemon::model::Status;
 
 /// A record of what the client programs have done, for comparison with the daemons' views.
 #[derive(Debug, Default)]
-pub struct WorkloadState {
+pub(crate) struct WorkloadState {
     hosts: Vec<Mutex<Registered>>,
     events: Mutex<Vec<Published>>,
     next_event: AtomicU64,
@@ -40,7 +40,7 @@ struct Registered {
 
 /// The outcomes of the programs' requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     pub registered: u64,
     pub removed: u64,
     /// Requests that got no response and may have taken effect.
@@ -51,7 +51,7 @@ pub struct Counts {
 
 /// The running programs.
 #[derive(Debug)]
-pub struct Programs {
+pub(crate) struct Programs {
     workers: Workers,
 }
 
@@ -75,7 +75,7 @@ const SERVICES_MAX: usize = 6;
 const NAMES: [&str; 4] = ["web", "db", "cache", "mail"];
 
 impl WorkloadState {
-    pub fn new(members: usize) -> Self {
+    pub(crate) fn new(members: usize) -> Self {
         Self { hosts: (0..members).map(|_| Mutex::default()).collect(), ..Self::default() }
     }
 
@@ -84,7 +84,7 @@ impl WorkloadState {
         self.registered(member).offers.clone()
     }
 
-    pub fn events(&self) -> Vec<Published> {
+    pub(crate) fn events(&self) -> Vec<Published> {
         self.events.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -137,7 +137,7 @@ impl WorkloadState {
 
 impl Programs {
     /// Starts a program on each host. Each sends `rate` requests per second on average.
-    pub fn start(
+    pub(crate) fn start(
         hosts: &Arc<Hosts>,
         journal: &Arc<Journal>,
         workload: &Arc<WorkloadState>,
@@ -161,7 +161,7 @@ impl Programs {
     }
 
     /// Stops all programs once their current requests have finished.
-    pub fn finish(self) -> anyhow::Result<()> {
+    pub(crate) fn finish(self) -> anyhow::Result<()> {
         self.workers.finish()
     }
 }

@@ -11,7 +11,7 @@ use ovid_testbed::chaos::members::journal::{Record, What};
 
 /// An interval in which a member's daemon is running, is not frozen, and stays in one network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub(crate) struct Span {
     pub from: Duration,
     pub until: Duration,
     pub life: u32,
@@ -20,7 +20,7 @@ pub struct Span {
 
 /// An interval in which two members are running and can reach each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Contact {
+pub(crate) struct Contact {
     pub from: Duration,
     pub until: Duration,
     /// The current life of each of the two members.
@@ -30,7 +30,7 @@ pub struct Contact {
 
 /// An interval in which a daemon does not list a member as alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Absence {
+pub(crate) struct Absence {
     pub from: Duration,
     pub until: Duration,
     /// True if the daemon declared the member dead. False if the daemon has just started and does not know
@@ -40,7 +40,7 @@ pub struct Absence {
 
 /// All intervals of a run.
 #[derive(Debug)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     pub end: Duration,
     working: Vec<Vec<Span>>,
     /// The time at which each daemon became ready (opened its HTTP port), keyed by member and life.
@@ -64,7 +64,7 @@ struct ReplayState {
 
 impl Timeline {
     /// Replays the records of a run with `members` members. Lives are numbered from 1.
-    pub fn new(members: usize, records: &[Record], end: Duration) -> Self {
+    pub(crate) fn new(members: usize, records: &[Record], end: Duration) -> Self {
         let mut timeline = Self {
             end,
             working: vec![Vec::new(); members],

@@ -37,7 +37,7 @@ use super::model::{Check, CheckDefinition, Command, Status};
 /// After each call, drain the outputs with [`next_output`](Self::next_output). Call
 /// [`timeout`](Self::timeout) when the [`deadline`](Self::deadline) has passed.
 #[derive(Debug)]
-pub struct Checks {
+pub(crate) struct Checks {
     rng: Rng,
     tokens: Range<u64>,
     next_token: u64,
@@ -52,7 +52,7 @@ pub struct Checks {
 
 /// An action that the daemon performs on behalf of the checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CheckOutput {
+pub(crate) enum CheckOutput {
     /// Run a command or HTTP request. Pass its result to [`Checks::computed`].
     Work { token: u64, work: Work },
     /// Open or close a connection. Pass its events to [`Checks::network`].
@@ -65,7 +65,7 @@ pub enum CheckOutput {
 
 /// Why a check could not be registered or updated. No state has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum CheckError {
+pub(crate) enum CheckError {
     #[error("a check needs an id")]
     NoId,
     #[error("this host already has the maximum of {CHECKS_MAX} checks")]
@@ -108,7 +108,7 @@ struct Entry {
 }
 
 /// The maximum number of checks per host.
-pub const CHECKS_MAX: usize = 4096;
+pub(crate) const CHECKS_MAX: usize = 4096;
 /// The minimum interval between announcements when only the output changes.
 const OUTPUT_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// A critical service stays registered at least this long, so that a restart of the service does not
@@ -116,14 +116,14 @@ const OUTPUT_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 const DEREGISTER_MIN: Duration = Duration::from_secs(60);
 
 /// Validates a definition as [`Checks::register`] does, but without needing a [`Checks`].
-pub fn validate(definition: &CheckDefinition) -> Result<(), CheckError> {
+pub(crate) fn validate(definition: &CheckDefinition) -> Result<(), CheckError> {
     if definition.id.is_empty() { Err(CheckError::NoId) } else { Plan::of(&definition.probe).map(drop) }
 }
 
 impl Checks {
     /// Creates an empty set of checks. The checks identify their commands, requests and connections with
     /// tokens from the range `tokens`, so nothing else may use that range.
-    pub fn new(tokens: Range<u64>, rng: Rng) -> Self {
+    pub(crate) fn new(tokens: Range<u64>, rng: Rng) -> Self {
         assert!(tokens.end.saturating_sub(tokens.start) > CHECKS_MAX as u64, "too few tokens");
         Self {
             rng,
@@ -286,12 +286,12 @@ impl Checks {
         self.outputs.pop_front()
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.timers.first().map(|(at, _)| *at)
     }
 
     /// Fires all expired timers.
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= now).cloned() {
             self.on_timer(now, &id);
             self.change(&id, |_| ());

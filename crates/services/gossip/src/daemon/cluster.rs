@@ -63,21 +63,21 @@ use thiserror::Error;
 use self::contacts::Contacts;
 use self::keys::Keyring;
 use self::members::{Entry, Items, Members};
-pub use self::packet::Record;
+pub(crate) use self::packet::Record;
 use self::packet::{MemberUpdate, Part, UpdateKind};
 use self::probes::Probes;
 use self::problems::Faults;
 use self::rumours::Rumours;
 use self::suspicions::Suspicions;
 use self::transport::Transport;
-pub use self::transport::{PacketCounters, Transmission};
+pub(crate) use self::transport::{PacketCounters, Transmission};
 use super::coordinate::{Coordinate, Position};
 use super::model::MemberState;
 
 /// Identifies one life of a member, that is, one run of its process: every start generates a new id. The
 /// upper 16 bits are a hash of the rack name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct MemberId(pub u64);
+pub(crate) struct MemberId(pub u64);
 
 impl MemberId {
     fn is_in_rack_of(self, other: Self) -> bool {
@@ -87,7 +87,7 @@ impl MemberId {
 
 /// A member's settings. All members of a cluster use the same timing settings.
 #[derive(Clone, Debug)]
-pub struct ClusterSettings {
+pub(crate) struct ClusterSettings {
     pub record: Record,
     pub keys: Keyring,
     /// Seed members to join through. A seed that is given by host name is represented by a placeholder
@@ -111,7 +111,7 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    pub fn new(record: Record, keys: Keyring) -> Self {
+    pub(crate) fn new(record: Record, keys: Keyring) -> Self {
         Self {
             record,
             keys,
@@ -133,7 +133,7 @@ impl ClusterSettings {
 
 /// A change for the caller to react to. The membership table has the details.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClusterEvent {
+pub(crate) enum ClusterEvent {
     /// A member is new, or its record or state has changed.
     Member(MemberId),
     /// A member was removed from the table.
@@ -149,7 +149,7 @@ pub enum ClusterEvent {
 
 /// Why an item was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum ItemError {
+pub(crate) enum ItemError {
     #[error("the item has {0} bytes, but the limit is {ITEM_BYTES_MAX}")]
     TooLong(usize),
     #[error("a member can publish at most {ITEMS_BYTES_MAX} bytes in total")]
@@ -157,12 +157,12 @@ pub enum ItemError {
 }
 
 /// The maximum size of an item, including its key.
-pub const ITEM_BYTES_MAX: usize = 512 << 10;
+pub(crate) const ITEM_BYTES_MAX: usize = 512 << 10;
 /// The maximum total size of one member's items.
-pub const ITEMS_BYTES_MAX: usize = 2 << 20;
+pub(crate) const ITEMS_BYTES_MAX: usize = 2 << 20;
 
 /// The local member's protocol state, including its view of the cluster.
-pub struct Cluster {
+pub(crate) struct Cluster {
     own: MemberId,
     settings: ClusterSettings,
     started_at: Time,
@@ -222,7 +222,7 @@ impl Cluster {
     /// Creates a member that starts at `now`. `incarnation` should exceed the incarnation numbers of the
     /// member's earlier runs; Unix time in milliseconds works. If it is too low, this member learns the
     /// earlier number from other members and raises its own.
-    pub fn new(settings: ClusterSettings, incarnation: u64, mut rng: Rng, now: Time) -> Self {
+    pub(crate) fn new(settings: ClusterSettings, incarnation: u64, mut rng: Rng, now: Time) -> Self {
         let own = MemberId(rack_bits(&settings.record.rack) | rng.number() >> 16 | 1);
         let mut members = Members::default();
         let entry = Entry {
@@ -359,7 +359,7 @@ impl Cluster {
     }
 
     /// Sends a message to one member. The message is lost if the member is unreachable.
-    pub fn send(&mut self, to: MemberId, payload: Bytes) {
+    pub(crate) fn send(&mut self, to: MemberId, payload: Bytes) {
         if to == self.own {
             self.push_event(ClusterEvent::Direct { from: to, payload });
         } else if let Some(at) = self.address_of(to) {
@@ -413,7 +413,7 @@ impl Cluster {
         self.transport.use_keys(keys);
     }
 
-    pub fn keys(&self) -> &Keyring {
+    pub(crate) fn keys(&self) -> &Keyring {
         self.transport.keyring()
     }
 
@@ -462,7 +462,7 @@ impl Cluster {
 
 /// A read-only view of a member.
 #[derive(Clone, Copy, Debug)]
-pub struct MemberView<'c> {
+pub(crate) struct MemberView<'c> {
     pub id: MemberId,
     pub record: &'c Record,
     pub state: MemberState,

@@ -53,7 +53,7 @@ use serde_json::Value;
 pub(super) use self::agent::add_vitals;
 use self::blocking_queries::BlockingQueries;
 #[cfg(test)]
-pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
+pub(crate) use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
 pub(super) use self::description::API_VERSION;
 pub(super) use self::responses::{node_id, uuid};
 use super::cluster::Cluster;
@@ -64,7 +64,7 @@ use super::reads::Reads;
 /// The API of one cluster, which clients see as a datacenter. The daemon routes requests by their `dc`
 /// parameter.
 #[derive(Debug)]
-pub struct Consul {
+pub(crate) struct Consul {
     settings: Settings,
     /// The random number generator for event ids.
     rng: Rng,
@@ -72,7 +72,7 @@ pub struct Consul {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Whether clients may register script checks, which run commands on this host.
     pub allows_scripts: bool,
 }
@@ -88,7 +88,7 @@ pub(super) struct Local<'a> {
 
 /// How the daemon should complete a request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Respond(HttpResponse),
     /// Execute the command, then respond. If the command fails, send the error instead ([`refusal`]).
     Carry {
@@ -100,12 +100,12 @@ pub enum Outcome {
 }
 
 impl Consul {
-    pub fn new(settings: Settings, rng: Rng) -> Self {
+    pub(crate) fn new(settings: Settings, rng: Rng) -> Self {
         Self { settings, rng, waiting: BlockingQueries::default() }
     }
 
     /// Handles a request whose path starts with `/v1/`.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         now: Time,
         directory: &Directory,
@@ -149,12 +149,12 @@ impl Consul {
 
     /// The time at which the next blocking query times out. Call [`Consul::due`] then, even if nothing has
     /// changed.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.waiting.deadline()
     }
 
     /// Drops the blocking query of a client that has disconnected.
-    pub fn closed(&mut self, exchange: Exchange) {
+    pub(crate) fn closed(&mut self, exchange: Exchange) {
         self.waiting.forget(exchange);
     }
 
@@ -204,17 +204,17 @@ impl Consul {
 }
 
 /// The response to a request for a datacenter that is not one of this daemon's clusters.
-pub fn no_datacenter() -> HttpResponse {
+pub(crate) fn no_datacenter() -> HttpResponse {
     refused(500, "No path to datacenter").not_a_refusal()
 }
 
 /// The response that lists this daemon's clusters as datacenters.
-pub fn datacenters(overlays: &[&str]) -> HttpResponse {
+pub(crate) fn datacenters(overlays: &[&str]) -> HttpResponse {
     HttpResponse::json(&overlays)
 }
 
 /// The response to a request whose command failed.
-pub fn refusal(why: &impl fmt::Display) -> HttpResponse {
+pub(crate) fn refusal(why: &impl fmt::Display) -> HttpResponse {
     refused(400, why.to_string())
 }
 

@@ -32,12 +32,12 @@ use domain::rdata::{A, Aaaa, Soa, ZoneRecordData};
 use ovid_agent::rng::Rng;
 use thiserror::Error;
 
-pub use self::stream::{Questions, framed};
+pub(crate) use self::stream::{Questions, framed};
 use super::directory::Directory;
 
 /// The authoritative DNS responder for one domain.
 #[derive(Debug)]
-pub struct Dns {
+pub(crate) struct Dns {
     domain: Name<Bytes>,
     /// Shuffles the records. Many clients use only the first record, so shuffling spreads the load.
     rng: Rng,
@@ -46,11 +46,11 @@ pub struct Dns {
 /// The error for an invalid domain name.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("expected a domain such as \"ovid\" or \"services.example.org\", not {0:?}")]
-pub struct DomainError(String);
+pub(crate) struct DomainError(String);
 
 /// The transport of a query, which limits the size of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Transport {
+pub(crate) enum Transport {
     Udp,
     Tcp,
 }
@@ -86,7 +86,7 @@ const RECORD_BYTES_MIN: usize = 16;
 
 impl Dns {
     /// Creates a responder for names in `domain`, such as `ovid`.
-    pub fn new(domain: &str, rng: Rng) -> Result<Self, DomainError> {
+    pub(crate) fn new(domain: &str, rng: Rng) -> Result<Self, DomainError> {
         let name = Name::from_chars(domain.chars()).ok().filter(|name| !name.is_root());
         let domain = name.ok_or_else(|| DomainError(domain.to_owned()))?;
         Ok(Self { domain, rng })

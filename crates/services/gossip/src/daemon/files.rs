@@ -26,7 +26,7 @@ use super::{Restrictions, checks};
 
 /// The definitions collected from all service files.
 #[derive(Debug, Default)]
-pub struct ServiceFiles {
+pub(crate) struct ServiceFiles {
     /// Services by id, each with the name of the file that defines it.
     services: SortedMap<String, (String, (Service, Vec<CheckDefinition>))>,
     checks: SortedMap<String, (String, CheckDefinition)>,

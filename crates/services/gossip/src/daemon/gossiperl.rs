@@ -27,8 +27,8 @@ mod thrift;
 #[cfg(test)]
 mod tests;
 
-pub use self::channel::Host;
-pub use self::clients::{Happened, Row};
-pub use self::overlay::{Overlay, Protocol};
-pub use self::rest::{Access, Output, Overlays, Saved};
-pub use self::settings::Settings;
+pub(crate) use self::channel::Host;
+pub(crate) use self::clients::{Happened, Row};
+pub(crate) use self::overlay::{Overlay, Protocol};
+pub(crate) use self::rest::{Access, Output, Overlays, Saved};
+pub(crate) use self::settings::Settings;

@@ -30,11 +30,11 @@ use ovid_agent::health::Vitals;
 use ovid_agent::time::Time;
 use ovid_agent::{CommandExit, CommandResult, Done, HostCommand, Work, log_throttle};
 
-pub use self::coalescer::MemberChange;
+pub(crate) use self::coalescer::MemberChange;
 use self::coalescer::{EventCoalescer, MemberCoalescer};
-pub use self::filter::Handler;
+pub(crate) use self::filter::Handler;
 #[cfg(test)]
-pub use self::filter::HandlerError;
+pub(crate) use self::filter::HandlerError;
 use self::filter::Subject;
 use super::model::{Event, Member, Query};
 
@@ -43,7 +43,7 @@ use super::model::{Event, Member, Query};
 /// After each method call, drain the outputs with [`next_output`](Self::next_output). Call
 /// [`timeout`](Self::timeout) when the [`deadline`](Self::deadline) has passed.
 #[derive(Debug)]
-pub struct Handlers {
+pub(crate) struct Handlers {
     handlers: Vec<Handler>,
     token: u64,
     /// The environment variables that describe this member.
@@ -60,7 +60,7 @@ pub struct Handlers {
 
 /// An action that the daemon performs on behalf of the handlers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HandlerOutput {
+pub(crate) enum HandlerOutput {
     /// Run a command. Pass its result to [`Handlers::computed`].
     Work { token: u64, work: Work },
     /// Respond to a query.
@@ -83,7 +83,7 @@ struct Running {
 }
 
 /// The maximum size of a query response.
-pub const ANSWER_BYTES_MAX: usize = 1024;
+pub(crate) const ANSWER_BYTES_MAX: usize = 1024;
 /// The maximum number of queued invocations.
 const INVOCATIONS_MAX: usize = 4096;
 /// A handler that runs longer than this is logged, because it delays all later invocations.
@@ -92,7 +92,7 @@ const SLOW_THRESHOLD: Duration = Duration::from_secs(1);
 impl Handlers {
     /// Creates the handlers. `token` identifies the running command; one token is enough because handlers run
     /// one at a time.
-    pub fn new(handlers: Vec<Handler>, token: u64) -> Self {
+    pub(crate) fn new(handlers: Vec<Handler>, token: u64) -> Self {
         Self {
             handlers,
             token,
@@ -114,7 +114,8 @@ impl Handlers {
     }
 
     /// Replaces the handlers. Invocations that are already queued still run.
-    pub(crate) fn set_handlers(&mut self, handlers: Vec<Handler>) {
+    #[cfg(test)]
+pub(crate) fn set_handlers(&mut self, handlers: Vec<Handler>) {
         self.handlers = handlers;
     }
 
@@ -140,7 +141,7 @@ impl Handlers {
     }
 
     /// Reports a user event.
-    pub fn event(&mut self, now: Time, event: &Event) {
+    pub(crate) fn event(&mut self, now: Time, event: &Event) {
         if event.handle_each {
             self.call_for_event(event);
         } else if !self.handlers.is_empty() {
@@ -181,13 +182,13 @@ impl Handlers {
         self.outputs.pop_front()
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         let slow_at = self.running.as_ref().and_then(|running| running.slow_at);
         [self.members.due(), self.events.due(), slow_at].into_iter().flatten().min()
     }
 
     /// Fires all expired timers.
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         if self.members.due().is_some_and(|due| due <= now) {
             for (change, members) in self.members.take() {
                 let lines: String = members.iter().map(line_of).collect();

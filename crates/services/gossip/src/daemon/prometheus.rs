@@ -14,7 +14,7 @@ const META: &str = "__meta_ovid_";
 
 /// How many members, services, checks or problems are in one particular state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Count {
+pub(crate) struct Count {
     /// The name of the metric.
     pub name: &'static str,
     pub help: &'static str,
@@ -27,7 +27,7 @@ pub struct Count {
 ///
 /// Failing services are included, so that Prometheus can observe the failure. Services without a port and
 /// services of members that have left are omitted.
-pub fn targets(directory: &Directory, request: &HttpRequest) -> HttpResponse {
+pub(crate) fn targets(directory: &Directory, request: &HttpRequest) -> HttpResponse {
     let params = |name: &str| -> Vec<String> {
         let pairs = form_urlencoded::parse(request.query.as_bytes());
         let values = pairs.filter(|(key, value)| key == name && !value.is_empty());
@@ -138,7 +138,7 @@ fn add_text(json: &mut Vec<u8>, text: &str) {
 }
 
 /// The metrics response for the given clusters.
-pub fn metrics(overlays: &[&Directory]) -> HttpResponse {
+pub(crate) fn metrics(overlays: &[&Directory]) -> HttpResponse {
     let mut page = Page::default();
     add_counts(&mut page, overlays);
     HttpResponse::new(CONTENT_TYPE, page.finish())
@@ -160,7 +160,7 @@ pub(crate) fn add_counts(page: &mut Page, directories: &[&Directory]) {
 }
 
 /// Counts the members, services, checks and problems in each state, including states with a count of zero.
-pub fn counts(directory: &Directory) -> Vec<Count> {
+pub(crate) fn counts(directory: &Directory) -> Vec<Count> {
     let mut members = [0; 4];
     let (mut services, mut checks) = ([0; 3], [0; 3]);
     for member in directory.members() {

@@ -97,7 +97,7 @@ fn default_overlay() -> String {
 }
 
 /// Validates a cluster name. The error is a user-facing message.
-pub fn check_overlay_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_overlay_name(name: &str) -> Result<(), String> {
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
     if name.is_empty() || name.len() > OVERLAY_BYTES_MAX || !name.chars().all(is_allowed) {
         return Err(format!(

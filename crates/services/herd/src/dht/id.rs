@@ -8,14 +8,14 @@ use sha2::{Digest, Sha256};
 
 /// A node id or a key.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Id {
+pub(crate) struct Id {
     high: u128,
     low: u128,
 }
 
 /// The XOR distance between two ids (Kademlia, section 2.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Distance(u128, u128);
+pub(crate) struct Distance(u128, u128);
 
 /// The first 128 bits of a node id. They suffice to locate and distinguish nodes, and they save space in
 /// responses that list several nodes.
@@ -30,10 +30,11 @@ pub(super) struct Node {
 }
 
 impl Id {
-    pub(crate) const BITS: u32 = 256;
+    #[cfg(test)]
+pub(crate) const BITS: u32 = 256;
     pub(crate) const ZERO: Self = Self { high: 0, low: 0 };
 
-    pub fn new(bytes: [u8; 32]) -> Self {
+    pub(crate) fn new(bytes: [u8; 32]) -> Self {
         let (high, low) = bytes.split_at(16);
         let half = |bytes: &[u8]| bytes.iter().fold(0, |half, &byte| half << 8 | u128::from(byte));
         Self { high: half(high), low: half(low) }
@@ -41,7 +42,7 @@ impl Id {
 
     /// Hashes a name to a key. `purpose` is a domain separator, so the same name gives different keys for
     /// different purposes.
-    pub fn of(purpose: &str, name: &[u8]) -> Self {
+    pub(crate) fn of(purpose: &str, name: &[u8]) -> Self {
         let mut hash = Sha256::new();
         hash.update((purpose.len() as u64).to_be_bytes());
         hash.update(purpose.as_bytes());

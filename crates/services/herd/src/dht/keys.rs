@@ -16,13 +16,13 @@ use super::id::Id;
 
 /// A node's public key, which identifies it as the publisher of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PublicKey(pub [u8; 32]);
+pub(crate) struct PublicKey(pub [u8; 32]);
 
 pub(super) type Signature = [u8; 64];
 
 /// The signature scheme. All nodes of one DHT must use the same scheme.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Scheme {
+pub(crate) enum Scheme {
     #[default]
     Ed25519,
     /// Uses a checksum of the same size in place of a signature. Anyone can forge it, so it is only for
@@ -32,7 +32,7 @@ pub enum Scheme {
 
 /// A node's key pair and id.
 #[derive(Clone)]
-pub struct NodeKey {
+pub(crate) struct NodeKey {
     scheme: Scheme,
     seed: [u8; 32],
     public: PublicKey,
@@ -46,7 +46,7 @@ pub(crate) const PUZZLE_BITS: u32 = 12;
 impl NodeKey {
     /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes about
     /// 0.1 s, so nodes store the key's [`seed`](Self::seed) instead of searching again.
-    pub fn find(secret: [u8; 32]) -> Self {
+    pub(crate) fn find(secret: [u8; 32]) -> Self {
         Self::find_with(Scheme::Ed25519, PUZZLE_BITS, secret)
     }
 

@@ -2,7 +2,7 @@
 
 /// A category of traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub(crate) enum Work {
     /// Joining and liveness checks.
     Contacts,
     /// Finding nodes and values.
@@ -13,7 +13,7 @@ pub enum Work {
 
 /// The requests and responses that a node has sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     packets: [u64; 3],
     bytes: [u64; 3],
     /// Received packets that were malformed or matched no request.
@@ -31,7 +31,7 @@ impl Traffic {
     }
 
     /// The bytes sent, excluding UDP and IP headers.
-    pub fn bytes(&self, work: Work) -> u64 {
+    pub(crate) fn bytes(&self, work: Work) -> u64 {
         self.bytes[work as usize]
     }
 }

@@ -12,7 +12,7 @@ use ovid_agent::time::{Calendar, POSSIBLE_FROM_MS, Time};
 
 /// An instant in both monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub(crate) struct Moment {
     pub now: Time,
     /// The corrected Unix time in milliseconds.
     pub unix_ms: u64,

@@ -18,7 +18,7 @@ use crate::dht::Search;
 /// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Answer {
+pub(crate) enum Answer {
     /// The command succeeded. The text is meant for the user and may be empty.
     Done(String),
     Error(String),
@@ -28,7 +28,7 @@ pub enum Answer {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupLine {
+pub(crate) struct GroupLine {
     pub name: String,
     /// The number of online users, if this node follows the group.
     pub people: Option<usize>,
@@ -39,7 +39,7 @@ pub struct GroupLine {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PersonLine {
+pub(crate) struct PersonLine {
     pub name: String,
     pub key: String,
     pub role: String,
@@ -48,7 +48,7 @@ pub struct PersonLine {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MessageLine {
+pub(crate) struct MessageLine {
     pub id: String,
     /// The message's Unix time in milliseconds.
     pub time_ms: u64,
@@ -61,7 +61,7 @@ pub struct MessageLine {
 
 /// The result of starting a command.
 #[derive(Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Answer(Answer),
     /// The response follows once the message has been written to disk.
     Writing,
@@ -79,7 +79,7 @@ pub(crate) const LEFT: &str = "left";
 impl Node {
     /// Runs one command. If the command writes a message, the resulting event carries the token `writer`, so
     /// that the caller can match the event to the command.
-    pub fn command(&mut self, now: Time, line: &str, writer: u64) -> Outcome {
+    pub(crate) fn command(&mut self, now: Time, line: &str, writer: u64) -> Outcome {
         let (verb, rest) = split(line);
         let result = match verb {
             "say" | "do" | "to" => self.write_command(now, verb, rest, writer).map(|()| Outcome::Writing),

@@ -46,7 +46,7 @@ use super::secrets::Secrets;
 
 /// The local user, as presented to other nodes.
 #[derive(Clone, Debug)]
-pub struct Me {
+pub(crate) struct Me {
     pub identity: Identity,
     /// The incarnation: a number that is different each time any of the user's nodes starts.
     pub start: u64,
@@ -58,7 +58,7 @@ pub struct Me {
 }
 
 #[derive(Debug)]
-pub struct Follower {
+pub(crate) struct Follower {
     group: GroupRef,
     id: GroupId,
     history: History,
@@ -83,7 +83,7 @@ pub struct Follower {
 
 /// Counts of rejected input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     pub forged: u64,
     pub from_future: u64,
     pub misunderstood: u64,
@@ -93,13 +93,13 @@ pub struct Counts {
 
 /// A packet to send over the overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Transmission {
+pub(crate) enum Transmission {
     ToAll(Bytes),
     To(SocketAddr, Bytes),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FollowerEvent {
+pub(crate) enum FollowerEvent {
     /// A new message. The node must persist it. If the content is `Some`, the node must also show it.
     Message(Arc<Message>, Option<Content>),
     People(Change),
@@ -116,7 +116,7 @@ pub enum FollowerEvent {
 
 /// Why a message cannot be written to a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum WriteError {
+pub(crate) enum WriteError {
     #[error("there is nothing to send")]
     Empty,
     #[error("a message is limited to {TEXT_BYTES_MAX} bytes, but this one has {0}")]
@@ -128,7 +128,7 @@ pub enum WriteError {
 }
 
 impl Follower {
-    pub fn new(group: GroupRef, limits: Limits, rng: Rng, secrets: Secrets, now: Time) -> Self {
+    pub(crate) fn new(group: GroupRef, limits: Limits, rng: Rng, secrets: Secrets, now: Time) -> Self {
         let id = group.id();
         Self {
             history: History::new(id, limits),

@@ -32,13 +32,13 @@ use super::person::{BoxKey, Identity, PersonId, to_base32};
 
 /// Identifies a group by its name and access type.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GroupRef {
+pub(crate) struct GroupRef {
     name: Arc<str>,
     access: Access,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Access {
+pub(crate) enum Access {
     Open,
     Founded,
     Private {
@@ -55,7 +55,7 @@ pub enum Access {
 
 /// A secret that only a group's users know. It never appears in log output.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GroupSecret(pub [u8; 32]);
+pub(crate) struct GroupSecret(pub [u8; 32]);
 
 encoded! { struct GroupSecret(secret) }
 encoded! {
@@ -69,7 +69,7 @@ encoded! {
 
 /// Why a group name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum NameError {
+pub(crate) enum NameError {
     #[error("a group needs a name")]
     Empty,
     #[error("a group name is limited to {NAME_BYTES_MAX} bytes; non-ASCII letters take 2 to 4 bytes each")]
@@ -110,7 +110,7 @@ impl GroupRef {
     }
 
     /// The normalised, lower-case name. Empty for direct conversations.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 

@@ -30,7 +30,7 @@ use super::person::PersonId;
 
 /// How much of a group's history a follower keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     pub messages: usize,
     pub bytes: usize,
     pub age: Duration,
@@ -43,7 +43,7 @@ impl Default for Limits {
 }
 
 #[derive(Debug)]
-pub struct History {
+pub(crate) struct History {
     group: GroupId,
     limits: Limits,
     held: SortedMap<MessageId, Held>,
@@ -85,7 +85,7 @@ struct Author {
 
 /// Why a message was rejected. The history is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Refused {
+pub(crate) enum Refused {
     #[error("the message is a duplicate")]
     Known,
     #[error("the message is older than the history")]
@@ -105,7 +105,7 @@ const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 const HEADS_MAX: usize = 64;
 
 impl History {
-    pub fn new(group: GroupId, limits: Limits) -> Self {
+    pub(crate) fn new(group: GroupId, limits: Limits) -> Self {
         Self {
             group,
             limits,
@@ -423,15 +423,15 @@ impl History {
         (heads, next_ms)
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -449,7 +449,7 @@ impl History {
     }
 
     /// All messages, in no particular order.
-    pub fn messages(&self) -> impl Iterator<Item = &Arc<Message>> {
+    pub(crate) fn messages(&self) -> impl Iterator<Item = &Arc<Message>> {
         self.held.values().map(|held| &held.message)
     }
 
@@ -459,7 +459,7 @@ impl History {
     }
 
     /// Looks up a message by its printed id.
-    pub fn find(&self, name: &MessageName) -> Option<&Arc<Message>> {
+    pub(crate) fn find(&self, name: &MessageName) -> Option<&Arc<Message>> {
         let authors = self.authors.keys().filter(|author| author.mark() == name.mark);
         let mut ids = authors.map(|author| MessageId {
             stream: Stream { author: *author, start: name.start },

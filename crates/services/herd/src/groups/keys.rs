@@ -86,7 +86,7 @@ impl Opened {
 
 /// Why a text cannot be encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum SealError {
+pub(crate) enum SealError {
     #[error("you are not a member of this group")]
     Outsider,
     #[error("the text is too long")]

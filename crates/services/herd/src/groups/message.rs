@@ -19,11 +19,11 @@ use super::person::{Identity, PersonId, Signature, to_base32};
 
 /// Identifies a group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GroupId(pub [u8; 32]);
+pub(crate) struct GroupId(pub [u8; 32]);
 
 /// The messages that one node has written to a group since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Stream {
+pub(crate) struct Stream {
     pub author: PersonId,
     /// The incarnation: a number that is different each time any of the author's nodes starts.
     pub start: u64,
@@ -31,13 +31,13 @@ pub struct Stream {
 
 /// Identifies a message within a group by its stream and sequence number. Numbers start at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct MessageId {
+pub(crate) struct MessageId {
     pub stream: Stream,
     pub number: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
+pub(crate) struct Message {
     pub id: MessageId,
     /// Unix time in milliseconds. It is later than the times of all messages in `after`.
     pub time_ms: u64,
@@ -50,7 +50,7 @@ pub struct Message {
 
 /// The plaintext of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Content {
+pub(crate) struct Content {
     pub kind: Kind,
     /// The author's nickname at the time of writing.
     pub nick: String,
@@ -58,7 +58,7 @@ pub struct Content {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub(crate) enum Kind {
     #[default]
     Text,
     /// A message that bots must not reply to.
@@ -84,7 +84,7 @@ pub(crate) const BODY_BYTES_MAX: usize = TEXT_BYTES_MAX + 512;
 
 impl Message {
     /// Creates a message signed by `author`.
-    pub fn new(
+    pub(crate) fn new(
         group: GroupId,
         author: &Identity,
         id: MessageId,
@@ -112,7 +112,7 @@ impl Message {
     }
 
     /// The approximate memory use in bytes.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         256 + self.body.len() + self.after.len() * size_of::<Place>()
     }
 
@@ -129,7 +129,7 @@ impl Message {
 
 /// A message's position in its group's order: by time, then by author and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub(crate) struct Place {
     pub time_ms: u64,
     pub id: MessageId,
 }
@@ -139,7 +139,7 @@ impl Content {
         self.encoded().into()
     }
 
-    pub fn read(bytes: &[u8]) -> Result<Self, WireError> {
+    pub(crate) fn read(bytes: &[u8]) -> Result<Self, WireError> {
         Reader::copying(bytes).read_all()
     }
 }
@@ -160,7 +160,7 @@ impl fmt::Debug for MessageId {
 
 /// A message id that was parsed from its printed form, which contains only a prefix of the author's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MessageName {
+pub(crate) struct MessageName {
     pub mark: String,
     pub start: u64,
     pub number: u64,

@@ -61,7 +61,7 @@ use crate::dht::{Dht, DhtSettings, Search};
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]
-pub struct NodeSettings {
+pub(crate) struct NodeSettings {
     /// The address to listen on for other nodes, for both connections and DHT datagrams.
     pub at: SocketAddr,
     /// The address at which other nodes reach this node, if it differs from `at`.
@@ -76,7 +76,7 @@ pub struct NodeSettings {
 }
 
 /// The identity of a new node, and the resources that its server provides.
-pub struct NodeSetup {
+pub(crate) struct NodeSetup {
     pub identity: Identity,
     pub nick: String,
     /// 32 unguessable bytes, which must differ on each start.
@@ -90,7 +90,7 @@ pub struct NodeSetup {
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
-pub struct Node {
+pub(crate) struct Node {
     settings: NodeSettings,
     me: Me,
     clock: Clock,
@@ -189,7 +189,7 @@ pub struct Node {
 
 /// An event for the node's clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NodeEvent {
+pub(crate) enum NodeEvent {
     Followed(GroupId),
     Unfollowed {
         group: GroupId,
@@ -229,7 +229,7 @@ pub enum NodeEvent {
 
 /// Why a command failed. The node's state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum CommandError {
+pub(crate) enum CommandError {
     #[error("{0}")]
     Name(#[from] NameError),
     #[error("{0}")]
@@ -261,7 +261,7 @@ const LAN: PortId = PortId(2);
 
 impl Node {
     /// Creates a node. Its persistent state must be loaded into [`Node::stored`] before it starts.
-    pub fn new(settings: NodeSettings, setup: NodeSetup) -> Self {
+    pub(crate) fn new(settings: NodeSettings, setup: NodeSetup) -> Self {
         let NodeSetup { identity, nick, secret, rng, calendar, has_log, log_keeps_rows } = setup;
         let mut secrets = Secrets::new(secret);
         Self {
@@ -382,7 +382,7 @@ impl Node {
     }
 
     /// The address at which other nodes reach this node.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         let at = self.settings.at;
         self.settings.advertise.map_or(at, |host| {
             SocketAddr::new(host.ip(), if host.port() == 0 { at.port() } else { host.port() })

@@ -51,7 +51,7 @@ use super::person::{BoxKey, Identity, PersonId};
 
 /// The policy of one group: its settings and the state derived from them.
 #[derive(Clone, Debug)]
-pub struct GroupPolicy {
+pub(crate) struct GroupPolicy {
     group: GroupRef,
     id: GroupId,
     settings: SortedMap<(Register, PersonId), Stored>,
@@ -79,7 +79,7 @@ type Version = (u64, [u8; 32]);
 
 /// A user's role in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub(crate) enum Role {
     Founder,
     Moderator,
     /// In a public group, every user who has not been removed is a member.
@@ -89,14 +89,14 @@ pub enum Role {
 
 /// A member of a private group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub(crate) struct Member {
     pub box_key: BoxKey,
     pub nick: String,
 }
 
 /// The result of accepting settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub(crate) struct Changes {
     /// Whether a setting was both new and valid, so that other followers should receive it too.
     pub is_news: bool,
     pub list: Vec<Change>,
@@ -104,7 +104,7 @@ pub struct Changes {
 
 /// An effect of a setting that is visible to users.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub(crate) enum Change {
     Topic(String),
     Moderator { person: PersonId, yes: bool },
     Removed { person: PersonId, yes: bool },
@@ -114,7 +114,7 @@ pub enum Change {
 
 /// Why a setting was rejected. The policy is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Refused {
+pub(crate) enum Refused {
     #[error("this group is unmoderated and has no settings")]
     Unmoderated,
     /// Either the author's clock or the local clock is wrong.
@@ -161,7 +161,7 @@ enum Quota {
 }
 
 impl GroupPolicy {
-    pub fn new(group: GroupRef) -> Self {
+    pub(crate) fn new(group: GroupRef) -> Self {
         let founder = match group.access() {
             Access::Private { founder, .. } => Some(*founder),
             _ => None,

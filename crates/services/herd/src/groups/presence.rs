@@ -11,7 +11,7 @@ use super::person::{BoxKey, Identity, PersonId, Signature};
 
 /// A node's signed announcement that its user is online or leaving.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Presence {
+pub(crate) struct Presence {
     /// The user, and the incarnation of the announcing node (a number that changes each time the node
     /// starts).
     pub from: Stream,
@@ -32,7 +32,7 @@ encoded! { struct Presence { from, nick, box_key, away, calls, time_ms, lasts_ms
 
 /// The users of one group.
 #[derive(Debug, Default)]
-pub struct People {
+pub(crate) struct People {
     people: SortedMap<PersonId, Person>,
     /// The number of presences that were dropped because there were too many users.
     pub not_listed: u64,
@@ -40,7 +40,7 @@ pub struct People {
 
 /// A user who is online or was online recently.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Person {
+pub(crate) struct Person {
     pub nick: String,
     pub box_key: BoxKey,
     pub away: Option<String>,
@@ -51,7 +51,7 @@ pub struct Person {
 
 /// A change in a user's presence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub(crate) enum Change {
     Came(PersonId),
     Left(PersonId),
     /// The nickname or the away status has changed.
@@ -73,7 +73,7 @@ const AHEAD_MS_MAX: u64 = 5 * 60_000;
 const LIFETIME_MS_MAX: u64 = 3 * 3_600_000;
 
 impl Presence {
-    pub fn new(group: GroupId, me: &Identity, what: Self) -> Self {
+    pub(crate) fn new(group: GroupId, me: &Identity, what: Self) -> Self {
         let signature = me.sign(&what.signed(group));
         Self { signature, ..what }
     }

@@ -6,14 +6,14 @@ use std::fmt;
 use sha2::{Digest, Sha256};
 
 /// A deterministic generator of unguessable 32-byte values.
-pub struct Secrets {
+pub(crate) struct Secrets {
     seed: [u8; 32],
     given: u64,
 }
 
 impl Secrets {
     /// `seed` must be different each time the agent starts.
-    pub fn new(seed: [u8; 32]) -> Self {
+    pub(crate) fn new(seed: [u8; 32]) -> Self {
         Self { seed, given: 0 }
     }
 

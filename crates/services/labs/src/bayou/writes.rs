@@ -120,7 +120,7 @@ const WRITES_MAX: usize = 100;
 
 /// A server's write log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Writes {
+pub(crate) struct Writes {
     committed: Vec<Write>,
     tentative: SortedMap<Stamp, Write>,
     version: Version,
@@ -179,7 +179,7 @@ impl Writes {
     }
 
     /// Appends a write to the committed order.
-    pub fn commit(&mut self, write: Write) {
+    pub(crate) fn commit(&mut self, write: Write) {
         self.tentative.remove(&write.stamp);
         self.version.add(write.stamp);
         apply(&mut self.committed_songs, &write);

@@ -85,7 +85,8 @@ impl<I: Id> HyParView<I> {
     }
 
     /// The name of this node's island, or `None` if island detection is disabled.
-    pub(crate) fn island(&self) -> Option<Island<I>> {
+    #[cfg(test)]
+pub(crate) fn island(&self) -> Option<Island<I>> {
         self.islands.as_ref().map(|islands| islands.name)
     }
 

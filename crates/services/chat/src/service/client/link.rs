@@ -71,7 +71,7 @@ impl Link {
 impl Client {
     /// Connects to the next server. If `servers` is not empty, it replaces the known servers, which is how a
     /// user moves to another cluster.
-    pub fn connect(&mut self, now: Time, servers: &[SocketAddr]) {
+    pub(crate) fn connect(&mut self, now: Time, servers: &[SocketAddr]) {
         self.now = now;
         self.hang_up();
         if !servers.is_empty() && servers != self.servers {
@@ -88,7 +88,7 @@ impl Client {
 
     /// Sets whether the next [`Client::connect`] registers the user if the name is free. A user registered in
     /// one cluster can log in to others as a guest, without registering there.
-    pub fn register(&mut self, register: bool) {
+    pub(crate) fn register(&mut self, register: bool) {
         self.options.register = register;
     }
 

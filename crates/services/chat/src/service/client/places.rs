@@ -9,7 +9,7 @@ use crate::proto::{Message, Position};
 /// The location of a message. A [`Place`] (a conversation id and a sequence number) is valid only within one
 /// cluster, so the location also names the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MessageLocation {
+pub(crate) struct MessageLocation {
     /// The identity of the cluster that delivered the message. Empty if the cluster does not report one.
     pub cluster: Bytes,
     /// The message's place in that cluster.

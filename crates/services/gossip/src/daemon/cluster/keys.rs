@@ -25,16 +25,16 @@ use super::MemberId;
 
 /// A cluster's encryption key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key([u8; 32]);
+pub(crate) struct Key([u8; 32]);
 
 /// The error for a string that is not a valid key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a key must be 32 bytes in base64 (44 characters)")]
-pub struct KeyError;
+pub(crate) struct KeyError;
 
 /// A cluster's keys. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Keyring {
+pub(crate) struct Keyring {
     /// The first key is the primary key, which seals outgoing packets.
     keys: Vec<Key>,
     /// The hint of each key: a few bits in the packet header that tell the receiver which key to try.
@@ -44,14 +44,14 @@ pub struct Keyring {
 /// The transport of a packet. Each transport has its own sequence numbers, because packets on one transport
 /// can arrive much later than packets on the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Way {
+pub(crate) enum Way {
     Datagram,
     Stream,
 }
 
 /// The receiver that a packet is sealed for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Receiver {
+pub(crate) enum Receiver {
     /// Anyone who has the key. Used only for `Hello`.
     Anyone,
     Member(MemberId),
@@ -101,11 +101,11 @@ const BY_STREAM: u8 = 0x40;
 const HINT: u8 = 0x3f;
 
 impl Key {
-    pub const fn new(bytes: [u8; 32]) -> Self {
+    pub(crate) const fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    pub fn read(text: &str) -> Result<Self, KeyError> {
+    pub(crate) fn read(text: &str) -> Result<Self, KeyError> {
         let bytes = STANDARD.decode(text.trim()).map_err(|_| KeyError)?;
         bytes.try_into().map(Self).map_err(|_| KeyError)
     }
@@ -115,7 +115,7 @@ impl Key {
         STANDARD.encode(self.0)
     }
 
-    pub const fn bytes(&self) -> &[u8; 32] {
+    pub(crate) const fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
@@ -173,7 +173,7 @@ impl fmt::Debug for Key {
 }
 
 impl Keyring {
-    pub fn new(first: Key, others: impl IntoIterator<Item = Key>) -> Self {
+    pub(crate) fn new(first: Key, others: impl IntoIterator<Item = Key>) -> Self {
         let mut keys = vec![first];
         for key in others {
             if !keys.contains(&key) && keys.len() < KEYS_MAX {
@@ -189,7 +189,7 @@ impl Keyring {
         self.keys[0]
     }
 
-    pub fn keys(&self) -> &[Key] {
+    pub(crate) fn keys(&self) -> &[Key] {
         &self.keys
     }
 

@@ -109,7 +109,7 @@ pub(super) enum UpdateKind {
 
 /// The name, rack and address that a member advertises.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     pub name: Arc<str>,
     pub rack: Arc<str>,
     pub address: SocketAddr,

@@ -35,7 +35,7 @@ const CROSS_RACK_PACKETS: usize = 10;
 
 impl Cluster {
     /// When to call [`Cluster::timeout`] next.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         if self.has_left {
             return None;
         }
@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     /// Fires all expired timers. Early or repeated calls are harmless.
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         let Some(deadline) = self.deadline().filter(|deadline| *deadline <= now) else { return };
         let late = now.since(deadline);
         if late > STALL_THRESHOLD {

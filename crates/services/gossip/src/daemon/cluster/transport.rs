@@ -16,7 +16,7 @@ use super::packet::Part;
 
 /// A packet for the caller to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Transmission {
+pub(crate) enum Transmission {
     Datagram {
         to: SocketAddr,
         bytes: Bytes,
@@ -66,7 +66,7 @@ pub(super) struct PeerState {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PacketCounters {
+pub(crate) struct PacketCounters {
     pub sent: u64,
     pub bytes_sent: u64,
     pub received: u64,

@@ -15,9 +15,9 @@ use super::super::directory::{Directory, Topic};
 use super::{index_of, refused};
 
 /// The maximum wait time of a blocking query.
-pub const WAIT_MAX: Duration = ovid_service::consul_kv::WAIT_MAX;
+pub(crate) const WAIT_MAX: Duration = ovid_service::consul_kv::WAIT_MAX;
 /// The maximum number of pending blocking queries. Further queries are rejected.
-pub const WAITING_MAX: usize = 4096;
+pub(crate) const WAITING_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct BlockingQueries {

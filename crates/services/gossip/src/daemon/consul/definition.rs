@@ -52,7 +52,7 @@ pub(in crate::daemon) fn check(path: &str, value: &Value) -> Result<CheckDefinit
 }
 
 /// Parses a check's `Status` field.
-pub fn status(fields: &Fields<'_>) -> Result<Option<Status>, FieldError> {
+pub(crate) fn status(fields: &Fields<'_>) -> Result<Option<Status>, FieldError> {
     match &*fields.text("Status")?.to_ascii_lowercase() {
         "" => Ok(None),
         "passing" => Ok(Some(Status::Passing)),

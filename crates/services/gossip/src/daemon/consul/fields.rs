@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-pub use ovid_service::consul_kv::duration;
+pub(crate) use ovid_service::consul_kv::duration;
 use serde_json::Value;
 use thiserror::Error;
 
 /// An invalid field in a definition.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{field}: {why}")]
-pub struct FieldError {
+pub(crate) struct FieldError {
     /// The path of the field, such as `Check.Interval`.
     pub field: String,
     pub why: String,
@@ -35,7 +35,7 @@ pub(in crate::daemon) fn blocks<'a>(
 
 /// The fields of one object.
 #[derive(Clone, Debug)]
-pub struct Fields<'a> {
+pub(crate) struct Fields<'a> {
     /// The path of the object. Empty for the root.
     path: String,
     /// Keyed by normalised name. Null fields are omitted.
@@ -44,7 +44,7 @@ pub struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     /// The fields of `value`, which is located at `path`.
-    pub fn of(path: &str, value: &'a Value) -> Result<Self, FieldError> {
+    pub(crate) fn of(path: &str, value: &'a Value) -> Result<Self, FieldError> {
         let Value::Object(object) = value else {
             let field = if path.is_empty() { "the definition" } else { path };
             return Err(FieldError { field: field.to_owned(), why: expected("an object", value) });
@@ -57,7 +57,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The error for the field `name` of this object.
-    pub fn error(&self, name: &str, why: impl Display) -> FieldError {
+    pub(crate) fn error(&self, name: &str, why: impl Display) -> FieldError {
         FieldError { field: self.path_of(name), why: why.to_string() }
     }
 
@@ -65,7 +65,7 @@ impl<'a> Fields<'a> {
         if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
     }
 
-    pub fn value(&self, name: &str) -> Option<&'a Value> {
+    pub(crate) fn value(&self, name: &str) -> Option<&'a Value> {
         self.values.get(&normalise(name)).copied()
     }
 
@@ -76,7 +76,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A string field, or an empty string if it is missing.
-    pub fn text(&self, name: &str) -> Result<String, FieldError> {
+    pub(crate) fn text(&self, name: &str) -> Result<String, FieldError> {
         match self.value(name) {
             None => Ok(String::new()),
             Some(Value::String(text)) => Ok(text.clone()),
@@ -109,7 +109,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A map of strings. Its keys are not normalised.
-    pub fn map(&self, name: &str) -> Result<BTreeMap<String, String>, FieldError> {
+    pub(crate) fn map(&self, name: &str) -> Result<BTreeMap<String, String>, FieldError> {
         self.entries(name, "a string", |value| value.as_str().map(str::to_owned))
     }
 

@@ -26,7 +26,7 @@ pub struct Name<'a>(&'a Named);
 
 /// The host of a service instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Host<'a> {
+pub(crate) enum Host<'a> {
     Ip(IpAddr),
     /// The service was registered with a host name instead of an IP address.
     Name(&'a str),
@@ -241,12 +241,12 @@ impl fmt::Display for Host<'_> {
 }
 
 /// A member's IP address, with IPv4-mapped IPv6 addresses converted to IPv4.
-pub fn ip(member: &Member) -> IpAddr {
+pub(crate) fn ip(member: &Member) -> IpAddr {
     member.address.ip().to_canonical()
 }
 
 /// A member's built-in liveness check, derived from its membership state.
-pub fn liveness(member: &Member) -> &'static Check {
+pub(crate) fn liveness(member: &Member) -> &'static Check {
     static CHECKS: LazyLock<[Check; 3]> = LazyLock::new(|| {
         let texts = [
             (Status::Passing, "The member answers."),
@@ -269,7 +269,7 @@ pub fn liveness(member: &Member) -> &'static Check {
 }
 
 /// A member's tags. If the member has a rack and no tag named `rack`, the rack is added as the first tag.
-pub fn metadata(member: &Member) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn metadata(member: &Member) -> impl Iterator<Item = (&str, &str)> {
     let shows_rack = !member.rack.is_empty() && !member.tags.contains_key("rack");
     let rack = shows_rack.then_some(("rack", &*member.rack));
     rack.into_iter().chain(member.tags.iter().map(|(name, value)| (&**name, &**value)))

@@ -2,14 +2,14 @@
 
 /// Splits the bytes of one connection into DNS messages.
 #[derive(Debug, Default)]
-pub struct Questions {
+pub(crate) struct Questions {
     /// An incomplete message. Never longer than one message plus its prefix.
     rest: Vec<u8>,
 }
 
 impl Questions {
     /// Appends `bytes` and returns the messages that are now complete.
-    pub fn read(&mut self, bytes: &[u8]) -> Vec<Vec<u8>> {
+    pub(crate) fn read(&mut self, bytes: &[u8]) -> Vec<Vec<u8>> {
         self.rest.extend_from_slice(bytes);
         let mut messages = Vec::new();
         let mut start = 0;
@@ -25,7 +25,7 @@ impl Questions {
 }
 
 /// Adds the length prefix to a response.
-pub fn framed(answer: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(answer: &[u8]) -> Vec<u8> {
     let length = u16::try_from(answer.len()).expect("answers have at most 65535 bytes");
     [&length.to_be_bytes(), answer].concat()
 }

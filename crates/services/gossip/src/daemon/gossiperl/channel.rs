@@ -19,14 +19,14 @@ use super::thrift::Value;
 
 /// A datagram to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Datagram {
+pub(crate) struct Datagram {
     pub to: SocketAddr,
     pub bytes: Bytes,
 }
 
 /// The clock and randomness that the caller provides.
 #[derive(Clone, Debug)]
-pub struct Host {
+pub(crate) struct Host {
     pub calendar: Calendar,
     pub rng: Rng,
     /// Cryptographically random bytes ([`ovid_agent::Setup::secret`]).

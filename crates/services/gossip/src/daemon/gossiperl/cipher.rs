@@ -19,10 +19,10 @@ use ovid_agent::time::Time;
 use sha2::{Digest, Sha256};
 
 /// How long the previous key and secret stay valid after a change.
-pub const OVERLAP: Duration = Duration::from_secs(60 * 60);
+pub(crate) const OVERLAP: Duration = Duration::from_secs(60 * 60);
 
 /// The maximum UDP payload.
-pub const PACKET_BYTES_MAX: usize = 65_507;
+pub(crate) const PACKET_BYTES_MAX: usize = 65_507;
 
 const IV_BYTES: usize = 16;
 /// The length of the MAC that follows a packet's Thrift struct.
@@ -32,11 +32,11 @@ const KEYS_MAX: usize = 4;
 
 /// A key's sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyId(u32);
+pub(crate) struct KeyId(u32);
 
 /// The keys of an overlay.
 #[derive(Debug)]
-pub struct Keyring {
+pub(crate) struct Keyring {
     /// Ordered from oldest to newest.
     keys: Vec<Key>,
 }
@@ -59,7 +59,7 @@ impl fmt::Debug for Key {
 
 /// A decrypted packet.
 #[derive(Debug)]
-pub struct Opened<T> {
+pub(crate) struct Opened<T> {
     pub content: T,
     pub key: KeyId,
     /// Whether the packet has a valid MAC, which means that it is from an ovid daemon and has not been
@@ -68,7 +68,7 @@ pub struct Opened<T> {
 }
 
 impl Keyring {
-    pub fn new(text: &str) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         Self { keys: vec![Key::new(KeyId(0), text)] }
     }
 
@@ -173,7 +173,7 @@ impl Key {
 }
 
 /// Generates unpredictable, unique values: IVs, message ids and tokens.
-pub struct Nonces {
+pub(crate) struct Nonces {
     secret: Hmac<Sha256>,
     /// A value that differs on every start of the daemon, so that the generated values stay unique even if
     /// the secret is reused.
@@ -189,13 +189,13 @@ impl fmt::Debug for Nonces {
 }
 
 impl Nonces {
-    pub fn new(secret: &[u8; 32], rng: &mut Rng) -> Self {
+    pub(crate) fn new(secret: &[u8; 32], rng: &mut Rng) -> Self {
         let secret = <Hmac<Sha256>>::new_from_slice(secret).expect("a key of any length will do");
         Self { secret, start: rng.number(), used: 0 }
     }
 
     /// The next 128-bit value.
-    pub fn bytes(&mut self) -> [u8; IV_BYTES] {
+    pub(crate) fn bytes(&mut self) -> [u8; IV_BYTES] {
         self.used += 1;
         let input = self.secret.clone().chain_update(self.start.to_be_bytes());
         let hash = input.chain_update(self.used.to_be_bytes()).finalize().into_bytes();

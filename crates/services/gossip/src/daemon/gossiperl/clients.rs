@@ -34,7 +34,7 @@ use crate::daemon::model::{Event, Member, MemberState};
 
 /// A notification for the daemon that hosts the overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Happened {
+pub(crate) enum Happened {
     /// A client or another gossiperl-protocol daemon published a message. `by` is the publisher's name, or
     /// its address if the name is unknown.
     Published { by: String, message: Published },
@@ -44,7 +44,7 @@ pub enum Happened {
 
 /// An entry of the membership list that clients see.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub(crate) struct Row {
     pub name: String,
     pub state: State,
     pub address: SocketAddr,
@@ -54,7 +54,7 @@ pub struct Row {
 
 /// The local clients of one overlay.
 #[derive(Debug)]
-pub struct LocalClients {
+pub(crate) struct LocalClients {
     pub(super) channel: Channel,
     clients: SortedMap<String, Client>,
     /// The other members, if the overlay uses ovid's native protocol.
@@ -80,7 +80,7 @@ struct Client {
     is_restored: bool,
 }
 
-pub const CLIENTS_MAX: usize = 1_000;
+pub(crate) const CLIENTS_MAX: usize = 1_000;
 const HAPPENED_MAX: usize = 16_384;
 const MEMBERS_MAX: usize = 20_000;
 /// The maximum length of a name, secret, id or message type.
@@ -88,13 +88,13 @@ pub(super) const TEXT_BYTES_MAX: usize = 255;
 
 /// Whether a sender is a client, judging by its address. Clients send from `127.0.0.1` or `::1`. Any other
 /// address belongs to a daemon, even on the same host.
-pub fn is_client(ip: IpAddr) -> bool {
+pub(crate) fn is_client(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST
 }
 
 impl LocalClients {
-    pub fn new(settings: Settings, host: Host) -> Self {
+    pub(crate) fn new(settings: Settings, host: Host) -> Self {
         Self {
             channel: Channel::new(settings, host),
             clients: SortedMap::new(),
@@ -116,7 +116,7 @@ impl LocalClients {
         is_of_client
     }
 
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         let Some(pause) = self.checks.due(now) else {
             return;
         };
@@ -141,7 +141,7 @@ impl LocalClients {
     }
 
     /// When to call [`Self::timeout`] next.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.checks.deadline()
     }
 
@@ -163,7 +163,7 @@ impl LocalClients {
     }
 
     /// Notifies clients if another member's state has changed.
-    pub fn member_changed(&mut self, now: Time, member: &Member) {
+    pub(crate) fn member_changed(&mut self, now: Time, member: &Member) {
         let name = &member.name;
         let known = self.members.get(name).map(|row| row.state);
         let (state, changes): (_, &[Change]) = match (member.state, known) {
@@ -192,7 +192,7 @@ impl LocalClients {
     }
 
     /// Notifies clients that a failed member has been removed from the member list.
-    pub fn member_forgotten(&mut self, now: Time, name: &str) {
+    pub(crate) fn member_forgotten(&mut self, now: Time, name: &str) {
         if self.members.remove(name).is_some() {
             self.notify(now, name, Change::Drop);
             self.notify(now, name, Change::Out);

@@ -51,7 +51,7 @@ use super::settings::seconds;
 
 /// The other daemons of an overlay.
 #[derive(Debug)]
-pub struct Daemons {
+pub(crate) struct Daemons {
     members: SortedMap<String, Daemon>,
     /// Unacknowledged digests, by id.
     unacknowledged: SortedMap<String, SentDigest>,
@@ -121,7 +121,7 @@ const PACKETS_MAX: usize = 40;
 const FIRST_PACKETS_MAX: usize = 3;
 
 impl Daemons {
-    pub fn new(now: Time, rng: Rng) -> Self {
+    pub(crate) fn new(now: Time, rng: Rng) -> Self {
         let mut checks = Checks::default();
         checks.start(now);
         Self {
@@ -136,11 +136,11 @@ impl Daemons {
         }
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.checks.deadline().into_iter().chain([self.round_at]).min()
     }
 
-    pub fn timeout(&mut self, now: Time, local: &mut LocalClients) {
+    pub(crate) fn timeout(&mut self, now: Time, local: &mut LocalClients) {
         if let Some(pause) = self.checks.due(now) {
             self.check(now, pause, local);
         }

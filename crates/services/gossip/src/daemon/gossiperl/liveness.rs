@@ -9,7 +9,7 @@ use super::settings::{Settings, seconds};
 
 /// A membership event. Clients subscribe to these by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Change {
+pub(crate) enum Change {
     In,
     Quarantine,
     Unreachable,
@@ -23,7 +23,7 @@ impl Change {
         [Self::In, Self::Quarantine, Self::Unreachable, Self::Drop, Self::Out, Self::Rejoin];
 
     /// The event type that clients subscribe to.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::In => "member_in",
             Self::Quarantine => "member_quarantine",
@@ -42,14 +42,14 @@ impl Change {
 
 /// A member's state, using gossiperl's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     Reachable,
     Quarantine,
     Unreachable,
 }
 
 impl State {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Reachable => "reachable",
             Self::Quarantine => "quarantine",
@@ -59,14 +59,14 @@ impl State {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Liveness {
+pub(crate) struct Liveness {
     /// The time at which the member was last heard from.
     pub heard: Time,
     pub state: State,
 }
 
 impl Liveness {
-    pub fn new(now: Time) -> Self {
+    pub(crate) fn new(now: Time) -> Self {
         Self { heard: now, state: State::Reachable }
     }
 
@@ -86,7 +86,7 @@ impl Liveness {
 
     /// Moves to the next state if its timeout has expired. After [`Change::Drop`], the caller removes the
     /// member.
-    pub fn check(&mut self, now: Time, settings: &Settings) -> Option<Change> {
+    pub(crate) fn check(&mut self, now: Time, settings: &Settings) -> Option<Change> {
         let age = now.since(self.heard);
         let quarantine = seconds(settings.quarantine_after);
         let unreachable = quarantine + seconds(settings.max_quarantined);
@@ -115,7 +115,7 @@ impl Liveness {
 
 /// The timer for a member table's periodic liveness checks. It is stopped while the table is empty.
 #[derive(Debug, Default)]
-pub struct Checks {
+pub(crate) struct Checks {
     next: Option<Time>,
 }
 
@@ -124,7 +124,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 impl Checks {
-    pub fn start(&mut self, now: Time) {
+    pub(crate) fn start(&mut self, now: Time) {
         self.next.get_or_insert(now + CHECK_INTERVAL);
     }
 
@@ -132,7 +132,7 @@ impl Checks {
         self.next = None;
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.next
     }
 

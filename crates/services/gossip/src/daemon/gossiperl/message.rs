@@ -14,7 +14,7 @@ macro_rules! structs {
     ($($(#[$about:meta])* $name:ident { $($(#[$note:meta])* $id:literal $field:ident: $type:ty,)* })*) => {$(
         $(#[$about])*
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
-        pub struct $name {
+        pub(crate) struct $name {
             $($(#[$note])* pub $field: $type,)*
         }
 
@@ -45,7 +45,7 @@ macro_rules! messages {
     ($($name:ident $kind:literal,)*) => {
         /// The contents of an envelope.
         #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum Message {
+        pub(crate) enum Message {
             $($name($name),)*
             /// An application message: one whose type is not reserved for the protocol.
             Published(Published),
@@ -58,11 +58,11 @@ macro_rules! messages {
         })*
 
         /// The types reserved for the protocol.
-        pub const KINDS: &[&str] = &[$($kind,)*];
+        pub(crate) const KINDS: &[&str] = &[$($kind,)*];
 
         impl Message {
             /// The type name in the envelope.
-            pub fn kind(&self) -> &str {
+            pub(crate) fn kind(&self) -> &str {
                 match self {
                     $(Self::$name(_) => $kind,)*
                     Self::Published(published) => &published.kind,
@@ -217,7 +217,7 @@ messages! {
 
 /// An application message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Published {
+pub(crate) struct Published {
     /// The type that clients subscribe to.
     pub kind: String,
     /// The id that acknowledgements refer to.
@@ -228,7 +228,7 @@ pub struct Published {
 
 impl Published {
     /// Creates a message whose payload is an encoded struct.
-    pub fn new(kind: &str, payload: &[u8], id: String) -> Self {
+    pub(crate) fn new(kind: &str, payload: &[u8], id: String) -> Self {
         let envelope = Envelope { kind: kind.to_owned(), payload: STANDARD.encode(payload), id };
         let mut bytes = Vec::new();
         envelope.write(&mut bytes);
@@ -273,7 +273,7 @@ impl Published {
 }
 
 /// Encodes a message in an envelope.
-pub fn encode(message: &Message, id: &str) -> Vec<u8> {
+pub(crate) fn encode(message: &Message, id: &str) -> Vec<u8> {
     if let Message::Published(published) = message {
         return published.envelope.to_vec();
     }
@@ -285,7 +285,7 @@ pub fn encode(message: &Message, id: &str) -> Vec<u8> {
 
 /// Decodes the envelope at the start of `bytes`. Also returns the envelope's length, so that the caller can
 /// tell it from the padding that follows.
-pub fn decode(bytes: &[u8]) -> Result<(Message, usize), Malformed> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<(Message, usize), Malformed> {
     let mut reader = Reader::new(bytes);
     let Envelope { kind, payload, id } = Envelope::read(&mut reader)?;
     let length = bytes.len() - reader.left();

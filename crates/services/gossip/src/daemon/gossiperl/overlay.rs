@@ -16,7 +16,7 @@ use crate::daemon::model::{Event, Member};
 /// The protocol that the members of an overlay use with each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Protocol {
+pub(crate) enum Protocol {
     /// ovid's native protocol. The daemon forwards the native cluster's events and membership changes to this
     /// overlay.
     Own,
@@ -26,13 +26,13 @@ pub enum Protocol {
 }
 
 #[derive(Debug)]
-pub struct Overlay {
+pub(crate) struct Overlay {
     clients: LocalClients,
     daemons: Option<Daemons>,
 }
 
 impl Overlay {
-    pub fn new(now: Time, settings: Settings, protocol: Protocol, mut host: Host) -> Self {
+    pub(crate) fn new(now: Time, settings: Settings, protocol: Protocol, mut host: Host) -> Self {
         let daemons = (protocol == Protocol::Gossiperl).then(|| Daemons::new(now, host.rng.fork()));
         Self { clients: LocalClients::new(settings, host), daemons }
     }
@@ -55,7 +55,7 @@ impl Overlay {
         true
     }
 
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         self.clients.timeout(now);
         if let Some(daemons) = &mut self.daemons {
             daemons.timeout(now, &mut self.clients);
@@ -63,7 +63,7 @@ impl Overlay {
     }
 
     /// When to call [`Self::timeout`] next.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         let daemons = self.daemons.as_ref().and_then(Daemons::deadline);
         self.clients.deadline().into_iter().chain(daemons).min()
     }
@@ -75,13 +75,13 @@ impl Overlay {
     }
 
     /// Notifies clients of the state of another member. Only for overlays with [`Protocol::Own`].
-    pub fn member_changed(&mut self, now: Time, member: &Member) {
+    pub(crate) fn member_changed(&mut self, now: Time, member: &Member) {
         self.clients.member_changed(now, member);
     }
 
     /// Notifies clients that a member has been removed from the member list. Only for overlays with
     /// [`Protocol::Own`].
-    pub fn member_forgotten(&mut self, now: Time, name: &str) {
+    pub(crate) fn member_forgotten(&mut self, now: Time, name: &str) {
         self.clients.member_forgotten(now, name);
     }
 

@@ -22,9 +22,9 @@ use ovid_agent::time::Time;
 use ovid_agent::{HttpRequest, HttpResponse};
 use serde_json::{Map, Value, json};
 
-pub use self::access::Access;
+pub(crate) use self::access::Access;
 use self::digests::Pairs;
-pub use self::overlays::{Output, Overlays, Saved};
+pub(crate) use self::overlays::{Output, Overlays, Saved};
 use super::settings::{Settings, SettingsError};
 
 /// The first path segments that belong to this API.
@@ -40,7 +40,7 @@ const ROUTES: [&str; 8] = [
 ];
 
 /// Whether a request belongs to this API.
-pub fn is_route(request: &HttpRequest) -> bool {
+pub(crate) fn is_route(request: &HttpRequest) -> bool {
     ROUTES.contains(&request.segments()[0])
 }
 

@@ -13,7 +13,7 @@ use thiserror::Error;
 /// The settings of an overlay. Times are in seconds.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// The name of this daemon in the overlay.
     pub member_name: String,
     /// The listen address. All daemons of an overlay use the same `port`.
@@ -49,7 +49,7 @@ pub struct Settings {
 
 /// The multicast group through which an overlay's daemons discover each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Multicast {
+pub(crate) struct Multicast {
     pub ip: IpAddr,
     pub ttl: u8,
     pub local_iface_address: IpAddr,
@@ -59,7 +59,7 @@ pub struct Multicast {
 
 /// Why settings were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum SettingsError {
+pub(crate) enum SettingsError {
     #[error("{0} is not an overlay setting")]
     Unknown(String),
     #[error("{property} has to be {expected}, not {found}")]
@@ -122,7 +122,7 @@ impl Default for Settings {
 impl Settings {
     /// Parses the settings of a new overlay. If `properties` has no member name, a unique one is generated
     /// from `id`.
-    pub fn read(overlay: &str, id: &str, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
+    pub(crate) fn read(overlay: &str, id: &str, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         settings.set_all(properties)?;
         if settings.member_name.is_empty() {
@@ -150,7 +150,7 @@ impl Settings {
     }
 
     /// Returns a copy with one property changed.
-    pub fn with(&self, property: &str, value: &Value) -> Result<Self, SettingsError> {
+    pub(crate) fn with(&self, property: &str, value: &Value) -> Result<Self, SettingsError> {
         let mut settings = self.clone();
         settings.set(property, value)?;
         self.allows(settings)
@@ -376,7 +376,7 @@ fn shortened(text: &str) -> String {
 
 /// Parses a seed address. If it includes a port, that must be `port`, because all daemons of an overlay use
 /// the same one.
-pub fn seed(contact: &str, port: u16) -> Result<IpAddr, String> {
+pub(crate) fn seed(contact: &str, port: u16) -> Result<IpAddr, String> {
     let host = contact.trim_start_matches('[').trim_end_matches(']');
     match hosts::socket_of(contact) {
         Some(at) if at.port() == port => Ok(at.ip()),

@@ -21,13 +21,13 @@ const WINDOWS: [(&str, u64); 8] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub(crate) enum Way {
     In,
     Out,
 }
 
 #[derive(Debug)]
-pub struct Statistics {
+pub(crate) struct Statistics {
     total: Counts,
     /// Ordered from the finest to the coarsest resolution.
     levels: [Level; 3],

@@ -9,7 +9,7 @@ use thiserror::Error;
 
 /// Why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Malformed {
+pub(crate) enum Malformed {
     #[error("the message ends too early")]
     Short,
     #[error("{0} is not a Thrift type")]
@@ -26,7 +26,7 @@ pub enum Malformed {
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Bool = 2,
     Byte = 3,
     Double = 4,
@@ -42,7 +42,7 @@ pub enum Kind {
 }
 
 /// A type that can be encoded as a Thrift field.
-pub trait Value: Sized {
+pub(crate) trait Value: Sized {
     const KIND: Kind;
     fn write(&self, to: &mut Vec<u8>);
     fn read(from: &mut Reader<'_>) -> Result<Self, Malformed>;
@@ -53,28 +53,28 @@ const STOP: u8 = 0;
 const DEPTH_MAX: usize = 16;
 
 /// Appends a field with its value.
-pub fn write_field<V: Value>(to: &mut Vec<u8>, id: i16, value: &V) {
+pub(crate) fn write_field<V: Value>(to: &mut Vec<u8>, id: i16, value: &V) {
     write_header(to, V::KIND, id);
     value.write(to);
 }
 
 /// Appends a field's type and id.
-pub fn write_header(to: &mut Vec<u8>, kind: Kind, id: i16) {
+pub(crate) fn write_header(to: &mut Vec<u8>, kind: Kind, id: i16) {
     to.push(kind as u8);
     to.extend_from_slice(&id.to_be_bytes());
 }
 
 /// Ends a struct.
-pub fn write_end(to: &mut Vec<u8>) {
+pub(crate) fn write_end(to: &mut Vec<u8>) {
     to.push(STOP);
 }
 
 /// A cursor over the unread part of a message.
 #[derive(Clone, Copy, Debug)]
-pub struct Reader<'a>(&'a [u8]);
+pub(crate) struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string as raw bytes.
-    pub fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
+    pub(crate) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
         let length = self.length()?;
         self.take(length)
     }

@@ -10,7 +10,7 @@ use crate::daemon::model::{Event, Member, MemberState};
 
 /// A membership change. Handlers are invoked in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MemberChange {
+pub(crate) enum MemberChange {
     Joined,
     /// The member left gracefully.
     Left,
@@ -24,7 +24,7 @@ pub enum MemberChange {
 impl MemberChange {
     /// The change between two versions of a member, `former` and `member`. `None` if handlers need not be
     /// told about it.
-    pub fn of(former: Option<&Member>, member: &Member) -> Option<Self> {
+    pub(crate) fn of(former: Option<&Member>, member: &Member) -> Option<Self> {
         let former_state = former.map(|former| former.state);
         let is_updated = |former: &Member| {
             (former.address, &former.tags, &former.rack) != (member.address, &member.tags, &member.rack)

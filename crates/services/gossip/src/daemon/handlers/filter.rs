@@ -8,7 +8,7 @@ use super::MemberChange;
 
 /// A command with the event types that trigger it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Handler {
+pub(crate) struct Handler {
     /// Event types, each optionally restricted to one event or query name. An empty list matches everything.
     filters: Vec<(String, Option<String>)>,
     command: String,
@@ -16,7 +16,7 @@ pub struct Handler {
 
 /// Why a handler specification is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum HandlerError {
+pub(crate) enum HandlerError {
     #[error(
         "{0:?} is not an event type; the types are {changes}, user, user:NAME, query and query:NAME. If it \
          is part of the command, put `*=` before the command",

@@ -195,7 +195,7 @@ impl Encryption {
 
 impl Follower {
     /// The encoded keyring, for storage.
-    pub fn keys(&self) -> Bytes {
+    pub(crate) fn keys(&self) -> Bytes {
         self.encryption.keys.encoded().into()
     }
 
@@ -211,7 +211,7 @@ impl Follower {
     }
 
     /// The content of a message, if it can be decrypted and is not held back.
-    pub fn read(&self, message: &Message) -> Option<Content> {
+    pub(crate) fn read(&self, message: &Message) -> Option<Content> {
         if self.encryption.unread.is_held(message.place()) {
             return None;
         }

@@ -13,7 +13,7 @@ use crate::groups::person::{PersonId, letters, to_base32};
 
 /// An invitation, which admits its holder to a private group until a moderator closes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Invitation {
+pub(crate) struct Invitation {
     group: GroupRef,
     /// The seed of the key pair with which newcomers prove that they have the invitation.
     pub seed: GroupSecret,
@@ -23,7 +23,7 @@ pub struct Invitation {
 
 /// Why an invitation cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum InvitationError {
+pub(crate) enum InvitationError {
     #[error("expected the whole invitation, which starts with {PREFIX}")]
     Other,
     #[error("this invitation is cut off or mistyped: copy all of it again")]
@@ -52,7 +52,7 @@ const CHECKSUM_BYTES: usize = 4;
 
 impl Invitation {
     /// Returns `None` unless the group is private. Keeps only the first [`NODES_MAX`] addresses.
-    pub fn new(group: &GroupRef, seed: GroupSecret, mut nodes: Vec<SocketAddr>) -> Option<Self> {
+    pub(crate) fn new(group: &GroupRef, seed: GroupSecret, mut nodes: Vec<SocketAddr>) -> Option<Self> {
         nodes.truncate(NODES_MAX);
         matches!(group.access, Access::Private { .. }).then(|| Self { group: group.clone(), seed, nodes })
     }

@@ -9,7 +9,7 @@ use crate::groups::person::PersonId;
 
 /// Describes which messages a follower has and which it has evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Inventory {
+pub(crate) struct Inventory {
     /// The messages that the follower has, as sorted runs. The order is not validated, because a neighbour
     /// that sends unsorted runs merely receives too many or too few messages.
     pub runs: Vec<Run>,
@@ -22,7 +22,7 @@ pub struct Inventory {
 /// A range of consecutive message numbers in one stream (the messages that one node has written since it
 /// started).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Run {
+pub(crate) struct Run {
     pub stream: Stream,
     pub first: u64,
     pub last: u64,

@@ -17,7 +17,7 @@ use crate::groups::relay::Topic;
 
 /// A group that this node follows.
 #[derive(Debug)]
-pub struct Group {
+pub(crate) struct Group {
     pub(super) follower: Follower,
     /// The group's local name, which is unique on this node.
     pub(super) label: Arc<str>,
@@ -61,7 +61,7 @@ impl Group {
     }
 
     /// The readable messages between two positions, in order.
-    pub fn messages(
+    pub(crate) fn messages(
         &self,
         from: Bound<Place>,
         to: Bound<Place>,
@@ -72,7 +72,7 @@ impl Group {
 }
 
 impl Node {
-    pub fn groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
         self.groups.iter().map(|(id, group)| (*id, &**group))
     }
 

@@ -25,7 +25,7 @@ use crate::groups::presence::Change;
 use crate::groups::relay::is_relayed;
 
 impl Node {
-    pub fn start(&mut self, now: Time) {
+    pub(crate) fn start(&mut self, now: Time) {
         let former = self.stored.start();
         // The low bits are random, so that two starts differ even if the clock was set back between them.
         self.me.start = self.at(now).unix_ms.max(1) << 16 | self.rng.below(1 << 16);

@@ -21,7 +21,6 @@ use crate::groups::stored::read;
 
 /// The limits of an invitation. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub(crate) struct InvitationLimits {
     /// How many users can join with the invitation.
     pub uses: Option<u32>,

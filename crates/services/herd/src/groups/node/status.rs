@@ -15,8 +15,7 @@ use crate::groups::relay::Topic;
 
 /// Whether a node can reach other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Connection {
+pub(crate) struct Connection {
     pub is_connected: bool,
     /// The number of relays to which the node is logged in.
     pub relays: usize,
@@ -24,8 +23,7 @@ pub struct Connection {
 
 /// The delivery state of one of the user's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Delivery {
+pub(crate) enum Delivery {
     /// No other node is known to have the message.
     Waiting,
     /// For each recipient, a relay that the recipient uses says that it has stored the message, with
@@ -42,15 +40,13 @@ pub enum Delivery {
 
 /// Signals that the connection state, or a delivery state in a group, may have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub(crate) enum StatusEvent {
     Connection,
     Delivery(GroupId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Membership {
+pub(crate) struct Membership {
     pub person: PersonId,
     pub role: Role,
     pub is_online: bool,

@@ -10,7 +10,7 @@ use crate::groups::person::{Identity, PersonId};
 
 /// Why a policy change is not allowed. The messages are shown to users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum PolicyError {
+pub(crate) enum PolicyError {
     #[error("nobody moderates an open group; create your own with `found`")]
     Open,
     #[error("nobody moderates a direct conversation")]

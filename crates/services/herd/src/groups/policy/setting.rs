@@ -8,7 +8,7 @@ use crate::groups::message::GroupId;
 use crate::groups::person::{BoxKey, Identity, PersonId, Signature};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setting {
+pub(crate) struct Setting {
     pub author: PersonId,
     /// Unix time in milliseconds.
     pub time_ms: u64,
@@ -18,7 +18,7 @@ pub struct Setting {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PolicyChange {
+pub(crate) enum PolicyChange {
     Moderator {
         person: PersonId,
         yes: bool,
@@ -50,7 +50,7 @@ pub enum PolicyChange {
 
 /// Proves that a user has an invitation: the invitation's key has signed the user's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub(crate) struct Ticket {
     pub invitation: PersonId,
     pub signature: Signature,
 }

@@ -7,7 +7,7 @@ use ovid_agent::{HttpRequest, HttpResponse, is_same_secret};
 /// The API's users and passwords. If a user is not configured, the endpoints that require that user are
 /// unavailable.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Access {
+pub(crate) struct Access {
     /// The user who may add overlays.
     pub rest_user: Option<(String, String)>,
     /// The user who may list all tokens and reload the configuration.

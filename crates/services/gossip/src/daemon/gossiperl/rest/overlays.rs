@@ -19,7 +19,7 @@ use crate::daemon::gossiperl::settings::Settings;
 
 /// An action for the daemon to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
+pub(crate) enum Output {
     /// Send a datagram from the overlay's port.
     Datagram { overlay: String, datagram: Datagram },
     /// Reports a published message or a membership change. In an overlay with the native protocol, the daemon
@@ -39,7 +39,7 @@ pub enum Output {
 
 /// The persisted form of the overlays.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved(SortedMap<String, SavedOverlay>);
+pub(crate) struct Saved(SortedMap<String, SavedOverlay>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedOverlay {
@@ -54,7 +54,7 @@ struct SavedOverlay {
 
 /// Why an overlay cannot be added.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum AddError {
+pub(crate) enum AddError {
     #[error("an overlay with this name already exists")]
     Present,
     #[error("the port {0} is used by the overlay {1}")]
@@ -74,7 +74,7 @@ impl AddError {
 
 /// The overlays of a daemon.
 #[derive(Debug)]
-pub struct Overlays {
+pub(crate) struct Overlays {
     overlays: SortedMap<String, Entry>,
     pub(super) access: Access,
     pub(super) nonces: Nonces,
@@ -95,7 +95,7 @@ const OVERLAYS_MAX: usize = 64;
 const NAME_CHARACTERS_MAX: usize = 64;
 
 impl Overlays {
-    pub fn new(access: Access, mut host: Host) -> Self {
+    pub(crate) fn new(access: Access, mut host: Host) -> Self {
         let nonces = Nonces::new(&host.secret, &mut host.rng);
         Self { overlays: SortedMap::new(), access, nonces, host, outputs: VecDeque::new() }
     }
@@ -232,14 +232,14 @@ impl Overlays {
         self.get_mut(overlay).is_some_and(|overlay| overlay.datagram(now, from, bytes))
     }
 
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         for Entry { overlay, .. } in self.overlays.values_mut() {
             overlay.timeout(now);
         }
     }
 
     /// When to call [`Self::timeout`] next.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.overlays.values().filter_map(|entry| entry.overlay.deadline()).min()
     }
 

@@ -3,6 +3,11 @@
 //!
 //! The crate also contains helpers that the commands of other crates use, and a few small example agents.
 
+#![cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "a smaller build uses parts of modules")
+)]
+
 pub mod backup;
 #[cfg(feature = "full")]
 pub mod cert;

@@ -7,7 +7,10 @@
 //! follower acknowledges the record after its disk thread has synced it. Once a majority has done so, every
 //! replica of the service receives the record as `Input::Committed`.
 
-#![cfg_attr(not(feature = "service"), allow(dead_code, reason = "a lab uses only a part of some modules"))]
+#![cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "a smaller build uses parts of modules")
+)]
 
 pub mod front;
 #[cfg(feature = "service")]

@@ -17,6 +17,11 @@
 //! server of the chat room lab contains one. So does each [`Member`], the API through which any program can
 //! join an overlay.
 
+#![cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "a smaller build uses parts of modules")
+)]
+
 mod broadcast;
 mod flood;
 #[cfg(feature = "full")]

@@ -27,12 +27,8 @@
 //! that of `gen_hypar` (see `docs/compatibility.md`).
 
 #![cfg_attr(
-    not(feature = "service"),
-    allow(
-        dead_code,
-        unreachable_pub,
-        reason = "the minimal build for the lab uses only parts of some modules"
-    )
+    not(feature = "full"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "a smaller build uses parts of modules")
 )]
 
 #[cfg(feature = "service")]

@@ -115,7 +115,7 @@ impl Handlers {
 
     /// Replaces the handlers. Invocations that are already queued still run.
     #[cfg(test)]
-pub(crate) fn set_handlers(&mut self, handlers: Vec<Handler>) {
+    pub(crate) fn set_handlers(&mut self, handlers: Vec<Handler>) {
         self.handlers = handlers;
     }
 

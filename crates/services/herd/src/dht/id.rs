@@ -31,7 +31,7 @@ pub(super) struct Node {
 
 impl Id {
     #[cfg(test)]
-pub(crate) const BITS: u32 = 256;
+    pub(crate) const BITS: u32 = 256;
     pub(crate) const ZERO: Self = Self { high: 0, low: 0 };
 
     pub(crate) fn new(bytes: [u8; 32]) -> Self {

@@ -86,7 +86,7 @@ impl<I: Id> HyParView<I> {
 
     /// The name of this node's island, or `None` if island detection is disabled.
     #[cfg(test)]
-pub(crate) fn island(&self) -> Option<Island<I>> {
+    pub(crate) fn island(&self) -> Option<Island<I>> {
         self.islands.as_ref().map(|islands| islands.name)
     }
 

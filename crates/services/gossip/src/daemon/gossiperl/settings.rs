@@ -122,7 +122,11 @@ impl Default for Settings {
 impl Settings {
     /// Parses the settings of a new overlay. If `properties` has no member name, a unique one is generated
     /// from `id`.
-    pub(crate) fn read(overlay: &str, id: &str, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
+    pub(crate) fn read(
+        overlay: &str,
+        id: &str,
+        properties: &Map<String, Value>,
+    ) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         settings.set_all(properties)?;
         if settings.member_name.is_empty() {

@@ -30,7 +30,7 @@ use ovid_trace::Event;
 use self::users::{HistoryChecker, Users};
 
 /// One scenario for each workload that ovid's agents can serve.
-pub fn scenarios() -> Vec<Box<dyn Scenario>> {
+pub(crate) fn scenarios() -> Vec<Box<dyn Scenario>> {
     vec![
         Box::new(Simulated(PhantomData::<broadcast::Broadcast>)),
         Box::new(Simulated(PhantomData::<g_counter::GCounter>)),

@@ -267,6 +267,7 @@ impl Dht {
         self.events.pop_front()
     }
 
+    #[cfg(test)]
     pub(crate) fn id(&self) -> Id {
         self.key.id()
     }

@@ -14,7 +14,8 @@
 //! - Call [`Consul::due`] after every directory change and at [`Consul::deadline`]. It returns the responses
 //!   to finished blocking queries.
 //! - A caller that wants to spread the work over time uses `hold`, `take_due`, `read` and `write` instead.
-//! - The port's [`time_max`](ovid_agent::HttpSettings::time_max) must exceed [`WAIT_MAX`].
+//! - The port's [`time_max`](ovid_agent::HttpSettings::time_max) must exceed
+//!   [`WAIT_MAX`](ovid_service::consul_kv::WAIT_MAX).
 //!
 //! **Invariants.**
 //! - Only `PUT` requests change state. Browsers do not send cross-origin `PUT` requests without permission,
@@ -53,7 +54,7 @@ use serde_json::Value;
 pub(super) use self::agent::add_vitals;
 use self::blocking_queries::BlockingQueries;
 #[cfg(test)]
-pub(crate) use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
+pub(crate) use self::blocking_queries::WAITING_MAX;
 pub(super) use self::description::API_VERSION;
 pub(super) use self::responses::{node_id, uuid};
 use super::cluster::Cluster;

@@ -46,12 +46,7 @@ pub(crate) const PUZZLE_BITS: u32 = 12;
 impl NodeKey {
     /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes about
     /// 0.1 s, so nodes store the key's [`seed`](Self::seed) instead of searching again.
-    pub(crate) fn find(secret: [u8; 32]) -> Self {
-        Self::find_with(Scheme::Ed25519, PUZZLE_BITS, secret)
-    }
-
-    /// Like [`find`](Self::find), with a scheme and difficulty chosen for simulations.
-    pub(crate) fn find_with(scheme: Scheme, puzzle_bits: u32, secret: [u8; 32]) -> Self {
+    pub(crate) fn find(scheme: Scheme, puzzle_bits: u32, secret: [u8; 32]) -> Self {
         let (mut seed, checker) = (secret, KeyChecker { scheme, puzzle_bits });
         loop {
             let key = Self::of_seed_with(scheme, seed);
@@ -185,7 +180,7 @@ mod tests {
     #[test]
     fn a_node_can_not_choose_its_id_freely() {
         let checker = KeyChecker { scheme: Scheme::Ed25519, puzzle_bits: PUZZLE_BITS };
-        let key = NodeKey::find([7; 32]);
+        let key = NodeKey::find(Scheme::Ed25519, PUZZLE_BITS, [7; 32]);
         assert_eq!(checker.id_of(key.public()), Some(key.id()));
         assert_eq!(key.id(), Id::new(Sha256::digest(key.public().0).into()));
         assert!(Sha256::digest(key.id().to_bytes())[0] == 0, "the puzzle is solved");
@@ -197,7 +192,7 @@ mod tests {
     #[test]
     fn only_the_owner_of_a_key_signs_with_it() {
         for scheme in [Scheme::Ed25519, Scheme::StandIn] {
-            let [anna, ben] = [1, 2].map(|seed| NodeKey::find_with(scheme, 0, [seed; 32]));
+            let [anna, ben] = [1, 2].map(|seed| NodeKey::find(scheme, 0, [seed; 32]));
             let checker = KeyChecker { scheme, puzzle_bits: 0 };
             let signature = anna.sign(b"hello, this is anna");
             assert!(checker.is_signed(anna.public(), b"hello, this is anna", &signature));

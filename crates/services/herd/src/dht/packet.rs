@@ -270,7 +270,7 @@ mod tests {
 
         #[test]
         fn the_signature_covers_every_byte_of_a_response(nonce in any::<u64>(), reply in reply(), flip in any::<prop::sample::Index>()) {
-            let key = NodeKey::find_with(Scheme::StandIn, 0, [5; 32]);
+            let key = NodeKey::find(Scheme::StandIn, 0, [5; 32]);
             let checker = KeyChecker { scheme: Scheme::StandIn, puzzle_bits: 0 };
             let observed_address = "10.0.0.1:7946".parse().expect("valid");
             let proof = Proof { key: key.public(), observed_address, unix_s: 1_700_000_000 };

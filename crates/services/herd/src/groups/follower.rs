@@ -155,6 +155,7 @@ impl Follower {
         &self.group
     }
 
+    #[cfg(test)]
     pub(crate) fn id(&self) -> GroupId {
         self.id
     }

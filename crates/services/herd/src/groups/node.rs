@@ -460,7 +460,7 @@ impl fmt::Debug for Node {
 /// puzzle, which takes a while.
 fn dht_key(stored: Option<&Bytes>, secret: [u8; 32], puzzle_bits: u32) -> NodeKey {
     let kept = stored.and_then(|seed| seed.as_ref().try_into().ok()).map(NodeKey::of_seed);
-    kept.unwrap_or_else(|| NodeKey::find_with(Scheme::Ed25519, puzzle_bits, secret))
+    kept.unwrap_or_else(|| NodeKey::find(Scheme::Ed25519, puzzle_bits, secret))
 }
 
 fn dht_settings(settings: &NodeSettings, calendar: Calendar) -> DhtSettings {

@@ -174,6 +174,7 @@ impl GroupPolicy {
         &self.group
     }
 
+    #[cfg(test)]
     pub(crate) fn accept(&mut self, setting: Setting, now_ms: u64) -> Result<Changes, Refused> {
         let (register, author) = (setting.ruling.register(), setting.author);
         if !self.store(setting, now_ms)? {

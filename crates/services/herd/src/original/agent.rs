@@ -150,7 +150,7 @@ impl HerdManager {
     fn new_table(&mut self, now: Time) -> Dht {
         let mut settings = DhtSettings::new(self.join.clone(), self.calendar.clone());
         (settings.scheme, settings.puzzle_bits) = self.keys;
-        let key = NodeKey::find_with(settings.scheme, settings.puzzle_bits, self.secret);
+        let key = NodeKey::find(settings.scheme, settings.puzzle_bits, self.secret);
         Dht::new(settings, key, self.rng.fork(), now)
     }
 }

@@ -48,11 +48,6 @@ impl Expected {
         self.counts.iter().sum()
     }
 
-    /// The length of a comma-separated log of `count` messages.
-    pub(crate) fn log_bytes(&self, count: u64) -> u64 {
-        (count * (self.bytes as u64 + 1)).saturating_sub(1)
-    }
-
     /// Checks that a log has every sender's messages in the order sent, with no losses, duplicates or extra
     /// messages.
     pub(crate) fn check(&self, log: &[u8]) -> anyhow::Result<()> {

@@ -86,20 +86,18 @@ pub(super) fn change(
     let id = path.get(words..).map(path_end).unwrap_or_default();
     Some(match path {
         ["service", "register"] => register_service(settings, directory, request),
-        ["service", "deregister", ..] => Ok(match directory.service(directory.own(), &id) {
-            Some(_) => Some(Command::Deregister { service: id }),
-            None => None,
-        }),
+        ["service", "deregister", ..] => {
+            Ok(directory.service(directory.own(), &id).map(|_| Command::Deregister { service: id }))
+        }
         ["service", "maintenance", ..] => match directory.service(directory.own(), &id) {
             Some(_) => maintenance(directory, request, id),
             None => Err(unknown_service(&id)),
         },
         ["maintenance"] => maintenance(directory, request, String::new()),
         ["check", "register"] => register_check(settings, directory, request),
-        ["check", "deregister", ..] => Ok(match directory.check(directory.own(), &id) {
-            Some(_) => Some(Command::DeregisterCheck { check: id }),
-            None => None,
-        }),
+        ["check", "deregister", ..] => {
+            Ok(directory.check(directory.own(), &id).map(|_| Command::DeregisterCheck { check: id }))
+        }
         ["check", "pass", ..] => report(directory, id, Status::Passing, note(request)),
         ["check", "warn", ..] => report(directory, id, Status::Warning, note(request)),
         ["check", "fail", ..] => report(directory, id, Status::Critical, note(request)),

@@ -3,8 +3,6 @@
 //! Each query watches a topic, which is one part of the service directory. A topic's index increases whenever
 //! the topic changes. Clients see that index, except with events ([`index_of`]).
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
@@ -14,8 +12,6 @@ use super::super::acl::Rights;
 use super::super::directory::{Directory, Topic};
 use super::{index_of, refused};
 
-/// The maximum wait time of a blocking query.
-pub(crate) const WAIT_MAX: Duration = ovid_service::consul_kv::WAIT_MAX;
 /// The maximum number of pending blocking queries. Further queries are rejected.
 pub(crate) const WAITING_MAX: usize = 4096;
 

@@ -1,5 +1,6 @@
 //! Tests the API as clients use it. A fake daemon applies each command to the directory immediately.
 
+use ovid_service::consul_kv::WAIT_MAX;
 use serde_json::json;
 
 use super::super::directory::sample::{self, event, member_near};

@@ -158,6 +158,7 @@ impl LocalClients {
     /// Delivers another member's event to local subscribers, unless it is a duplicate. If the event holds a
     /// message from a gossiperl client, that message is delivered unchanged. Any other payload is wrapped as
     /// field 1 of a Thrift struct.
+    #[cfg(test)]
     pub(crate) fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }

@@ -67,7 +67,7 @@ pub(super) struct Node {
 pub(super) fn key_of(peer: Peer, scheme: Scheme) -> NodeKey {
     let mut secret = [9; 32];
     secret[..4].copy_from_slice(&peer.0.to_be_bytes());
-    NodeKey::find_with(scheme, 0, secret)
+    NodeKey::find(scheme, 0, secret)
 }
 
 fn id_of(key: u64) -> Id {

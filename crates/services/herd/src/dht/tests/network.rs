@@ -72,7 +72,7 @@ impl Network {
     pub(super) fn key(&self, number: usize) -> NodeKey {
         let mut seed = [3; 32];
         seed[..8].copy_from_slice(&(number as u64 + 1).to_be_bytes());
-        NodeKey::find_with(self.scheme, 0, seed)
+        NodeKey::find(self.scheme, 0, seed)
     }
 
     pub(super) fn node(&mut self, number: usize) -> &mut Dht {

@@ -174,7 +174,7 @@ fn invalid_values_are_rejected_immediately() {
 fn record(publisher: usize, slot: u8) -> Record {
     let mut seed = [1; 32];
     seed[..8].copy_from_slice(&(publisher as u64).to_be_bytes());
-    let key = NodeKey::find_with(Scheme::StandIn, 0, seed);
+    let key = NodeKey::find(Scheme::StandIn, 0, seed);
     Record::new(Id::ZERO, slot, Bytes::from_static(b"x"), UNIX_MS, HOUR, &key)
 }
 

@@ -52,7 +52,7 @@ proptest! {
     #[test]
     fn arbitrary_client_bytes_cause_no_panic(reads in reads()) {
         let at = ([127, 0, 0, 1], 1).into();
-        let key = NodeKey::find_with(Scheme::StandIn, 0, [1; 32]);
+        let key = NodeKey::find(Scheme::StandIn, 0, [1; 32]);
         let mut table = Dht::new(DhtSettings::new(Vec::new(), Calendar::new(0)), key, Rng::new(1), Time::ZERO);
         let mut manager = Manager::new(Time::ZERO, (PORT, at), at, false, Calendar::new(0));
         let (mut control, mut node) = (Control::new(PORT, at), Memory::default());

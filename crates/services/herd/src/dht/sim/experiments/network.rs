@@ -329,7 +329,7 @@ impl Host {
     fn new(host: u32, life: u32, contacts: Vec<SocketAddr>, now: Time, rng: &mut Rng) -> Self {
         let mut seed = [0; 32];
         seed.chunks_exact_mut(8).for_each(|chunk| chunk.copy_from_slice(&rng.number().to_be_bytes()));
-        let key = NodeKey::find_with(Scheme::StandIn, 0, seed);
+        let key = NodeKey::find(Scheme::StandIn, 0, seed);
         // Use random public addresses, which rarely share a /24 prefix.
         let [a, b, c, d, ..] = rng.number().to_be_bytes();
         let ip = Ipv4Addr::new(11 + a % 80, b, c, d);

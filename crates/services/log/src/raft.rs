@@ -294,11 +294,6 @@ impl Raft {
         self.id
     }
 
-    /// Returns each known term with the index of its first entry. Used by checkers.
-    pub fn terms(&self) -> &[(Index, Term)] {
-        self.log.runs()
-    }
-
     /// Returns the recent entries that are cached in memory. Used by checkers.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.log.cache()

@@ -67,6 +67,7 @@ impl Log {
     }
 
     /// Returns each known term with the index of its first entry.
+    #[cfg(test)]
     pub(super) fn runs(&self) -> &[(Index, Term)] {
         &self.runs
     }

@@ -38,8 +38,8 @@ const NEEDS_FULL: &str = "this build has only the commands for testing and gradi
                           --path .` installs the full program";
 
 /// The flags of the Python scripts, one per line: command, heading, flag, value name and help,
-/// separated by tabs. `tests/python/project/test_script_flags.py` generates the file from the scripts and checks that
-/// it is current.
+/// separated by tabs. `tests/python/project/test_script_flags.py` generates the file from the scripts and
+/// checks that it is current.
 const SCRIPT_FLAGS: &str = include_str!("script_flags.tsv");
 
 /// Nonexistent commands that users are likely to try, each with a tip about the command that they probably

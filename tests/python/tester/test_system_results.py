@@ -92,10 +92,16 @@ class Suites(Secrets):
 
         # No variable has this one, so only the command on the terminal can repeat the run.
         text = self.ovid(
-            "--seed=1", "--json=r.json", "--", "sh", "-c", "! echo curl -u ann:pa55word", status=1
+            "--seed=1",
+            "--json=r.json",
+            "--",
+            "sh",
+            "-c",
+            "! A_KEY=k3y-value echo curl -u ann:pa55word",
+            status=1,
         )
         (replay,) = {line.strip() for line in text.splitlines() if "pa55word" in line}
-        self.check_hidden("pa55word", "")
+        self.check_hidden("pa55word|k3y-value", "")
         self.assertNotIn("NOT THE SAME", self.ovid("--json=r.json", *shlex.split(replay)[2:], status=1))
         self.assertIn(
             "put it back", self.ovid(*shlex.split(replay.replace("pa55word", "(hidden)"))[2:], status=2)

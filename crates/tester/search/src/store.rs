@@ -29,9 +29,8 @@ impl Lease {
             // Other commands must never see the file without its lock.
             let draft = folder.join(IGNORE);
             let mut lock = File::create_new(&draft)?;
-            if lock.try_lock().is_ok() {
-                lock.write_all(kernel().as_bytes())?;
-            }
+            let holder = if lock.try_lock().is_ok() { kernel() } else { String::new() };
+            write!(lock, "{}\n{holder}", place(&folder))?;
             fs::rename(draft, folder.join(LOCK))?;
             ignore_in_git(&folder)?;
             return Ok(Self { folder, _lock: lock });
@@ -68,7 +67,7 @@ pub(crate) fn remove_abandoned(store: &Path) {
 
 /// Removes the oldest results beyond the limits. The latest `exempt` ones do not count.
 pub(crate) fn prune(store: &Path, exempt: usize) {
-    let all = folders(store).flat_map(|it| folders(&it)).filter(|it| name(it).is_some_and(is_dated));
+    let all = folders(store).flat_map(|it| folders(&it)).filter(|it| is_in_place(it));
     let mut all: Vec<_> =
         all.filter_map(|it| Some((it.join(LOCK).metadata().ok()?.modified().ok()?, it))).collect();
     all.sort();
@@ -102,7 +101,18 @@ fn has_ended(folder: &Path) -> bool {
     if File::open(&path).is_ok_and(|it| matches!(it.try_lock_shared(), Err(fs::TryLockError::WouldBlock))) {
         return false;
     }
-    fs::read_to_string(path).is_ok_and(|it| it == kernel()) || age(folder) > IDLE_MAX
+    fs::read_to_string(path).is_ok_and(|it| it.ends_with(&kernel())) || age(folder) > IDLE_MAX
+}
+
+/// Whether these are results that ovid has written here. A folder that the user has copied or renamed stays.
+fn is_in_place(folder: &Path) -> bool {
+    let text = fs::read_to_string(folder.join(LOCK)).unwrap_or_default();
+    name(folder).is_some_and(is_dated) && text.lines().next() == Some(place(folder).as_str())
+}
+
+/// The last two names of its path, which remain if the whole store is moved or mounted elsewhere.
+fn place(folder: &Path) -> String {
+    [folder.parent().and_then(name), name(folder)].map(Option::unwrap_or_default).join("/")
 }
 
 /// Names the running kernel, which all containers of a machine share.
@@ -134,7 +144,7 @@ fn name(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()
 }
 
-/// Such as `20300601T120000` or `20300601T120000-2`. A folder that the user has renamed stays.
+/// Such as `20300601T120000` or `20300601T120000-2`.
 fn is_dated(name: &str) -> bool {
     let (time, number) = name.split_once('-').unwrap_or((name, "1"));
     jiff::civil::DateTime::strptime(TIME_FORMAT, time).is_ok() && number.parse::<u32>().is_ok()
@@ -198,7 +208,12 @@ mod tests {
         let kept = |first| {
             [0, 1].into_iter().chain(first..16).map(dated).chain(["kept".to_owned()]).collect::<Vec<_>>()
         };
+        let copy = store.path().join("bugs").join(dated(2));
+        fs::create_dir_all(&copy).unwrap();
+        fs::copy(runs.join(dated(2)).join(LOCK), copy.join(LOCK)).unwrap();
+        File::open(copy.join(LOCK)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         prune(store.path(), 3);
+        assert!(copy.exists());
         assert_eq!(names(&runs), kept(3));
         prune(store.path(), 0);
         assert_eq!(names(&runs), kept(6));

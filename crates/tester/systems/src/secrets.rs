@@ -50,6 +50,9 @@ pub(crate) fn redaction(args: &SystemArgs, system: Option<&System>) -> Redaction
         texts.extend(system.texts().map(str::to_owned));
         add_project(system, &mut variables, &mut texts);
     }
+    let words = texts.iter().flat_map(|text| text.split([' ', '\n', ';']));
+    let assignments = args.command.iter().map(String::as_str).chain(words).filter_map(assignment);
+    variables.extend(assignments);
     let variables = variables.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let mut redaction = Redaction::new(variables, texts.iter().map(String::as_str));
     if let Some(line) = args.command_line() {
@@ -100,6 +103,16 @@ fn add_project(system: &System, variables: &mut Vec<(String, String)>, texts: &m
         }
         variables.extend(secrets.into_iter().map(|value| ("COMPOSE_SECRET".to_owned(), value)));
     }
+}
+
+/// A variable that a command sets itself, as in `env API_KEY=value`.
+///
+/// Its name gets the prefix of the secrets from texts. A placeholder could not be restored in that command.
+fn assignment(word: &str) -> Option<(String, String)> {
+    let (name, value) = word.split_once('=')?;
+    let is_name = name.bytes().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == b'_');
+    let value = value.trim_matches(['"', '\'']);
+    (is_name && !value.starts_with(['$', '`', '@'])).then(|| (format!("0_{name}"), value.to_owned()))
 }
 
 /// The lines `NAME=value` of a file such as `.env`, which Compose and many suites read by themselves.

@@ -5,6 +5,7 @@ import shlex
 import sys
 
 import tiers
+
 from tester.test_suites import UNITTEST, WithSuite, verdicts
 
 # After `count` tests of `seconds` each come one that runs `last`, and three more.
@@ -108,6 +109,11 @@ class Time(WithScripts):
                 self.put_suite(script, keys)
                 self.search("--fail-fast", status=0)
 
+    def test_subtests_are_progress(self):
+        self.put_tests(0, 0, "for n in range(5):\n            with self.subTest(n): time.sleep(90)")
+        self.put_suite(shlex.join(UNITTEST))
+        self.search(status=0)
+
     def test_in_a_grade_the_timeout_limits_the_whole_suite(self):
         self.put_tests(5, 30)
         self.put_suite(shlex.join(UNITTEST))
@@ -124,6 +130,7 @@ class Time(WithScripts):
         report = self.report("--seeds", 2, status=2, OVID_SAVED_FAILURES="on")
         self.assertEqual(set(verdicts(report).values()), {"passed"})
         self.assertIn("no end within 21600 s", report["shown"]["text"])
+        self.assertNotIn("interrupted", report["shown"]["text"])
         self.assertFalse((self.folder / "ovid-regressions").exists())
 
 

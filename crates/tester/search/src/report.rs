@@ -39,6 +39,9 @@ pub struct End<'a> {
 }
 
 impl Report {
+    /// The remark on a run that has not reached its end.
+    pub const INTERRUPTED: &str = "The run was interrupted.";
+
     /// `verdict` is that of the history, if the run has one. `is_final` says that no further request could
     /// have changed it.
     pub fn new(title: String, seed: u64, verdict: Option<(Verdict, bool)>, end: End<'_>) -> Self {
@@ -69,7 +72,7 @@ impl Report {
             if !is_final {
                 report.validity = Validity::Unknown;
             }
-            report.remarks.push("The run was interrupted.".to_owned());
+            report.remarks.push(Self::INTERRUPTED.to_owned());
         }
         if let Some(trouble) = end.trouble {
             report.add(trouble.to_owned());

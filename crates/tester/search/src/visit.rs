@@ -166,8 +166,8 @@ impl Visit {
         Ok(self.agent.is_some() || self.site.hash.is_some())
     }
 
-    /// Call this before a program that hangs is killed, if the run fails for that. Its true end would not show
-    /// the program.
+    /// Call this before a program that hangs is killed, if the run fails for that. Its true end would not
+    /// show the program.
     pub fn look_if_at_end(&self, engine: &mut Engine) -> anyhow::Result<()> {
         let is_at_end = self.moment.as_ref().is_some_and(|(it, _)| "end".parse().as_ref() == Ok(it));
         if is_at_end && lock(&self.text).is_none() && !self.cancel.load(Ordering::Relaxed) {

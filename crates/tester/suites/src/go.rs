@@ -125,6 +125,11 @@ impl Package {
 
     fn take(&mut self, line: &str) {
         let is_indented = line.starts_with("    ");
+        // Go prints the results of subtests only after their parent has ended.
+        let started = named(line, "=== RUN   ").or_else(|| named(line, "=== CONT  "));
+        if started.is_some_and(|name| name != parent(name)) {
+            self.reading.subtest_steps.push(self.line);
+        }
         if let Some(name) = named(line, "=== RUN   ").filter(|_| !is_indented) {
             parent(name).clone_into(&mut self.current);
             self.reading.has_ended = false;

@@ -72,6 +72,8 @@ pub struct Reading {
     /// Says that a result rests on less than a runner's report.
     pub(crate) note: Option<String>,
     pub(crate) spans: Vec<Span>,
+    /// The moments at which a subtest has started or ended. They only show progress.
+    pub(crate) subtest_steps: Vec<Option<Mark>>,
     /// The places of the spans that have not ended, by test.
     pub(crate) open_spans: SortedMap<String, usize>,
 }
@@ -231,6 +233,7 @@ impl Reading {
         self.unfinished.extend(other.unfinished.iter().map(named));
         self.error = self.error.take().or(other.error);
         self.spans.extend(other.spans.into_iter().map(|span| Span { test: named(&span.test), ..span }));
+        self.subtest_steps.extend(other.subtest_steps);
         self.not_run += other.not_run;
         self.has_ended |= other.has_ended;
         self.is_cut_short |= other.is_cut_short;

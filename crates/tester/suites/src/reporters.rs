@@ -31,6 +31,10 @@ enum Event {
         /// A reading of the monotonic clock.
         ns: Option<u64>,
     },
+    /// A subtest has ended. A reporter may leave out those that follow another event closely.
+    Subtest {
+        ns: Option<u64>,
+    },
     /// The test that has started will be reported under another name.
     Rename {
         name: String,
@@ -137,6 +141,7 @@ pub(crate) fn read(events: &str) -> Reading {
         }
         match event {
             Ok(Event::Plan { .. }) => {}
+            Ok(Event::Subtest { ns }) => reading.subtest_steps.push(ns.map(Mark::Clock)),
             Ok(Event::Launch) => launches += 1,
             Ok(Event::Begin) => {
                 launches = launches.saturating_sub(1);

@@ -118,10 +118,10 @@ impl Watchdog {
 }
 
 impl Reading {
-    /// It grows whenever a test starts or ends.
+    /// It grows whenever a test or a subtest starts or ends.
     fn steps(&self) -> usize {
         let marks = self.spans.iter().map(|span| 1 + usize::from(span.to.is_some())).sum::<usize>();
-        2 * self.tests.len() + self.unfinished.len() + marks
+        2 * self.tests.len() + self.unfinished.len() + marks + self.subtest_steps.len()
     }
 
     fn is_in_test(&self) -> bool {
@@ -139,7 +139,8 @@ impl Reading {
         if dated.is_empty() || self.unfinished.iter().any(|name| !dated.contains(name.as_str())) {
             return None;
         }
-        let mut marks = self.spans.iter().flat_map(|span| [span.from, span.to]).flatten();
+        let marks = self.spans.iter().flat_map(|span| [span.from, span.to]);
+        let mut marks = marks.chain(self.subtest_steps.iter().copied()).flatten();
         marks.try_fold(Time::ZERO, |last, mark| Some(last.max(time_of(mark)?)))
     }
 }

@@ -176,6 +176,10 @@ fn reword(report: &mut Report, args: &SystemArgs, system: &System, recording: &R
         // They would only say that the run has not reached its end.
         report.findings.clear();
     }
+    if !args.for_grader && recording.tape.obstacles().next().is_some() {
+        // Another remark has the reason, and the user has interrupted nothing.
+        report.remarks.retain(|remark| remark != Report::INTERRUPTED);
+    }
     if report.validity == Validity::Valid {
         for gap in gaps {
             report.doubt(gap.clone());

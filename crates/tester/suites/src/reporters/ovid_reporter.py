@@ -41,6 +41,7 @@ class Run:
         self.events = os.open(f"{self.folder}/events.jsonl", os.O_WRONLY | os.O_APPEND)
         self.reported: set[str] = set()
         self.has_failure = False
+        self.subtest_ns = 0
         self.emit("begin")
         # The tests and their children see the interpreter as it is without ovid.
         sys.meta_path[:] = [finder for finder in sys.meta_path if not any(finder is it for it in watchers)]
@@ -64,6 +65,13 @@ class Run:
         self.reported.add(name)
         self.has_failure |= outcome == "failed"
         self.emit("result", name=name, outcome=outcome, message=message[-10_000:], grading=grading)
+
+    def note_subtest(self) -> None:
+        """Shows progress, at most once a second, since a test may have very many subtests."""
+        now_ns = clock_gettime_ns(CLOCK_MONOTONIC)
+        if now_ns - self.subtest_ns >= 10**9:
+            self.subtest_ns = now_ns
+            self.emit("subtest")
 
     def name_test(self, name: str, is_skipped: bool, **grading: object) -> None:
         """A condition may depend on the code under test, so only a skip without one counts here."""
@@ -126,6 +134,7 @@ class UnittestRun(Run):
         }
 
     def keep(self, test: Any, outcome: str, message: str = "") -> None:
+        self.note_subtest()
         self.subtests.setdefault(name_of(test), {})[outcome] = message
 
     def stop(self, test: Any) -> None:
@@ -206,6 +215,7 @@ class PytestRun(Run):
         if first is not None and first is not report and first.failed:
             self.result(report.nodeid, "failed", first.longreprtext)
         if type(report).__name__.lower() == "subtestreport" and not report.failed:
+            self.note_subtest()
             so_far = self.are_subtests_skipped.get(report.nodeid, True)
             self.are_subtests_skipped[report.nodeid] = so_far and report.skipped
         elif report.skipped:

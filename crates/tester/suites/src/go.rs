@@ -218,6 +218,7 @@ fn result(line: &str) -> Option<(&str, Outcome)> {
     RESULTS.iter().find_map(|&(marker, outcome)| Some((named(start, marker)?, outcome)))
 }
 
+pub(crate) const WRAPPER: &str = include_str!("reporters/go.sh");
 /// A binary puts this in front of its own lines.
 pub(crate) const MARK: char = '\x16';
 const RESULTS: [(&str, Outcome); 3] =

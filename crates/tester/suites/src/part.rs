@@ -10,8 +10,7 @@ use crate::output::Output;
 use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult, failed_tests};
 use crate::runner::{self, Format};
 use crate::{
-    FOLDER, Suite, ctest, go, go_plan, gradescope, junit, libtest, nextest, preparation, reporters, tap,
-    verdicts,
+    FOLDER, Suite, ctest, go, go_plan, gradescope, junit, libtest, nextest, reporters, tap, verdicts,
 };
 
 /// One command of a suite.
@@ -111,7 +110,7 @@ impl Installation {
             files.push((binary.file_name().unwrap_or_default().into(), fs::read(binary)?, 0o755));
         }
         if self.wraps_go {
-            files.push(("go".into(), preparation::GO_WRAPPER.into(), 0o755));
+            files.push(("go".into(), go::WRAPPER.into(), 0o755));
         }
         if let Some(chosen) = &self.chosen {
             let own = [(reporters::CHOSEN, &**chosen), (reporters::EVENTS, "")];

@@ -10,7 +10,6 @@ use anyhow::ensure;
 use ovid_shell::{self as shell, Command, Word};
 
 use self::build_tools::BuildTools;
-pub(crate) use self::build_tools::GO_WRAPPER;
 pub use self::compilation::BuildFailure;
 use crate::part::{Part, Silence, Source};
 use crate::runner::{self, Format, Runner};

@@ -43,7 +43,7 @@ impl BuildTools {
     }
 
     /// Makes each `go test` of a command run its tests and name them. `GOFLAGS` cannot do that, because many
-    /// Makefiles pass its value to `go build`. Returns whether the command needs [`GO_WRAPPER`].
+    /// Makefiles pass its value to `go build`. Returns whether the command needs the wrapper.
     pub(super) fn wrap_go(self, command: &mut Command) -> bool {
         if self.has_go {
             let step = format!("! command -v go >/dev/null || export PATH=/tmp/{FOLDER}:\"$PATH\"; ");
@@ -74,5 +74,4 @@ impl BuildTools {
     }
 }
 
-pub(crate) const GO_WRAPPER: &str = include_str!("go.sh");
 const DEPTH_MAX: usize = 3;

@@ -12,11 +12,13 @@ use regex_lite::Regex;
 
 use crate::output::{Output, Tail};
 use crate::reading::{Outcome, Reading};
+use crate::verdicts::COLOUR;
 
 /// The reading is empty unless the output is recognisably TAP, since other programs print `ok` too.
 pub(crate) fn read(output: &Output) -> Reading {
     let mut reader = Reader::default();
     for line in output.lines() {
+        let line = if line.contains('\x1b') { COLOUR.replace_all(&line, "").into_owned() } else { line };
         line.split('\r').filter(|it| !it.trim().is_empty()).for_each(|it| reader.take(it.trim_end()));
     }
     reader.finish()
@@ -40,6 +42,9 @@ struct Reader {
     details: Tail,
     /// The greatest outcome among the subtests of the next test.
     subtests: Option<Outcome>,
+    /// How many of them have been announced, and reported.
+    subtest_plan: Option<usize>,
+    subtest_points: usize,
     /// The indentation at which a YAML block may begin, and that of the open one.
     next_block: Option<usize>,
     open_block: Option<usize>,
@@ -86,15 +91,19 @@ impl Reader {
             self.next_block = Some(indentation + 2);
             if indentation == 0 {
                 let has_dash = point.id.is_some_and(|id| text.starts_with(&format!("ok {id} - ")));
+                let has_dash = has_dash || text.trim_start_matches("not ").starts_with("ok - ");
                 self.is_tap |= has_dash || point.id.is_some() && text.starts_with("not ");
                 self.begin_test(point);
             } else {
                 self.subtests =
                     self.subtests.max((indentation == SUBTEST_INDENTATION).then_some(point.outcome));
+                self.subtest_points += usize::from(indentation == SUBTEST_INDENTATION);
                 if point.outcome == Outcome::Failed {
                     self.details.push(line);
                 }
             }
+        } else if let Some((count, _)) = plan(text).filter(|_| indentation == SUBTEST_INDENTATION) {
+            self.subtest_plan = Some(count);
         } else if indentation > 0 {
             self.details.push(line);
         } else {
@@ -146,9 +155,14 @@ impl Reader {
         };
         let count = self.counts.entry(name.clone()).and_modify(|count| *count += 1).or_insert(1);
         let name = if *count == 1 { name } else { format!("{name}[{count}]") };
-        let subtests = self.subtests.take();
+        let mut subtests = self.subtests.take();
         if subtests != Some(Outcome::Failed) {
             self.details = Tail::default();
+        }
+        let points = std::mem::take(&mut self.subtest_points);
+        if let Some(plan) = self.subtest_plan.take().filter(|&plan| plan != points) {
+            subtests = Some(Outcome::Failed);
+            self.details.push(&format!("It announced {plan} subtests, but reported {points}."));
         }
         self.details.push(&reason);
         self.latest = Some((name, subtests.filter(|_| outcome == Outcome::Passed).unwrap_or(outcome)));

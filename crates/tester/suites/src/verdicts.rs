@@ -192,4 +192,4 @@ static DURATION: LazyLock<Regex> =
 static REASON: LazyLock<Regex> = LazyLock::new(|| {
     regex(r"(?i)(?:: | -+ | \(|, )[^:(]*\b(?:expected|got|wanted|error|timed out|exit|mismatch|differs?)\b")
 });
-static COLOUR: LazyLock<Regex> = LazyLock::new(|| regex("\x1b\\[[0-9;]*m"));
+pub(crate) static COLOUR: LazyLock<Regex> = LazyLock::new(|| regex("\x1b\\[[0-9;]*m"));

@@ -33,6 +33,8 @@ pub struct Redaction {
     secrets: Option<Arc<Secrets>>,
     /// Texts that have a replacement of their own wherever they occur.
     exceptions: BTreeMap<Vec<u8>, String>,
+    /// A bit for the first byte of each, which spares most lookups.
+    initials: u128,
 }
 
 /// A placeholder names a secret that is not known here.
@@ -60,7 +62,7 @@ impl Redaction {
     }
 
     fn with(secrets: Secrets) -> Self {
-        Self { secrets: Some(Arc::new(secrets)), exceptions: BTreeMap::new() }
+        Self { secrets: Some(Arc::new(secrets)), ..Self::default() }
     }
 
     /// Replaces each credential in a report or in a program's output by [`HIDDEN`].
@@ -144,6 +146,7 @@ impl Redaction {
     /// From now on, `text` becomes `shown` wherever it occurs.
     pub fn except(&mut self, text: &str, shown: &str) {
         if text != shown || self.text(text) != text {
+            self.initials |= text.bytes().next().map_or(0, |byte| 1 << (byte & 127));
             self.exceptions.insert(text.into(), shown.to_owned());
         }
     }
@@ -211,8 +214,9 @@ impl Redaction {
     fn exceptions_in(&self, data: &[u8]) -> Vec<(Range<usize>, &str)> {
         let (mut found, mut at) = (Vec::new(), 0);
         while at < data.len() && !self.exceptions.is_empty() {
-            let begins_word = at == 0 || !data[at - 1].is_ascii_alphanumeric();
-            match begins_word.then(|| self.exception_at(&data[at..])).flatten() {
+            let is_initial = (self.initials >> (data[at] & 127)) & 1 == 1;
+            let may_begin = is_initial && (at == 0 || !data[at - 1].is_ascii_alphanumeric());
+            match may_begin.then(|| self.exception_at(&data[at..])).flatten() {
                 Some((length, shown)) => {
                     found.push((at..at + length, shown));
                     at += length;

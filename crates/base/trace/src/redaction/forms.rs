@@ -324,9 +324,9 @@ impl Scan<'_> {
         Some(at + 1..end.min(self.data.len()))
     }
 
-    /// Whether only indentation, or the marks of `curl -v`, precede in the line.
+    /// Whether only indentation, or the marks of `curl -v` or of quoted output, precede in the line.
     fn begins_line(&self, at: usize) -> bool {
-        self.data[..at].iter().rfind(|byte| !b" \t<>".contains(byte)).is_none_or(|&byte| byte == b'\n')
+        self.data[..at].iter().rfind(|byte| !b" \t<>|".contains(byte)).is_none_or(|&byte| byte == b'\n')
     }
 
     fn line_end(&self, at: usize) -> usize {

@@ -22,7 +22,10 @@ impl Name {
         let letters: Vec<u8> = word.iter().filter(is_letter).map(u8::to_ascii_lowercase).collect();
         let ends_with = |suffixes: &[&str]| suffixes.iter().any(|it| letters.ends_with(it.as_bytes()));
         let last_part = word.rsplit(|byte| b"-_".contains(byte)).next()?;
-        if ends_with(&["authorization", "cookie"]) {
+        if word.starts_with(b"Invalid") || word.starts_with(b"Expired") {
+            // An exception, whose message the reader needs.
+            None
+        } else if ends_with(&["authorization", "cookie"]) {
             Some(Self::Header)
         } else if ends_with(PASSWORDS) || is_setting(word) {
             Some(Self::Password)

@@ -103,6 +103,13 @@ impl Scan<'_> {
         let end = self.skip(start, |byte| byte > b' ' && !b"/\"<>".contains(&byte));
         let authority = &self.data[start..end];
         let user = &authority[..memchr::memrchr(b'@', authority)?];
+        // As in `https://TOKEN@host`.
+        if user.len() >= USER_TOKEN_BYTES_MIN
+            && user.iter().copied().all(is_word)
+            && user.iter().any(u8::is_ascii_digit)
+        {
+            return Some(start..start + user.len());
+        }
         let colon = user.iter().position(|byte| b":?,'".contains(byte)).filter(|&it| user[it] == b':')?;
         let password = start + colon + 1..start + user.len();
         let digits = self.skip(password.start, |byte| byte.is_ascii_digit());
@@ -224,6 +231,9 @@ impl Scan<'_> {
         }
         let name_end = self.skip(word.end, |byte| b"\\\"']".contains(&byte));
         let name_end = self.after(name_end, "%5D").unwrap_or(name_end);
+        if let Some(value) = self.in_pair(word, name) {
+            return Some(value);
+        }
         let separator = self.skip(name_end, is_blank);
         let Some(end) = ["=>", "=", ":"].iter().find_map(|sign| self.after(separator, sign)) else {
             return self.in_sql(word);
@@ -268,6 +278,13 @@ impl Scan<'_> {
             return None;
         };
         name.is_secret(&self.data[value.clone()]).then_some(value)
+    }
+
+    /// A header as Python prints a pair, such as `('x-api-key', 'value')`.
+    fn in_pair(&self, word: &Range<usize>, name: Name) -> Option<Range<usize>> {
+        let is_header = name == Name::Header || name.is_header_in_line(&self.data[word.clone()]);
+        let start = self.after(word.end, "', ").filter(|_| is_header)?;
+        self.quoted(self.after(start, "b").unwrap_or(start))
     }
 
     /// `PASSWORD 'x'`, with or without the space, and with any kind of string.
@@ -377,5 +394,6 @@ fn is_blank(byte: u8) -> bool {
 }
 
 pub(super) const KEY_BYTES_MAX: usize = 16 << 10;
+const USER_TOKEN_BYTES_MIN: usize = 16;
 const POSTGRES_HEADER_BYTES: usize = 5;
 const PARAMETERS_MAX: usize = 16;

@@ -126,12 +126,9 @@ impl Secrets {
 }
 
 impl Pattern {
-    /// A value as it is, in JSON, in a URL, and at each of the three offsets in Base64.
+    /// A value in its [`escaped`] forms, and at each of the three offsets in Base64.
     fn all_of(value: &str) -> Vec<Self> {
-        let json = serde_json::Value::from(value).to_string();
-        let url = utf8_percent_encode(value, RESERVED).to_string();
-        let mut all: SortedSet<_> =
-            [value, &json[1..json.len() - 1], &url].into_iter().map(str::to_owned).collect();
+        let mut all = escaped(value);
         for offset in 0..3 {
             let text = BASE64_STANDARD_NO_PAD.encode([&[0; 2][..offset], value.as_bytes()].concat());
             // The other characters also depend on the neighbouring bytes.
@@ -170,6 +167,30 @@ impl Pattern {
     }
 }
 
+/// A value as it is, and as the usual libraries write it in JSON, in a URL, in a string literal and in HTML.
+fn escaped(value: &str) -> SortedSet<String> {
+    let quoted = serde_json::Value::from(value).to_string();
+    let json = &quoted[1..quoted.len() - 1];
+    let with_codes = |is_coded: fn(char) -> bool| {
+        let code = |unit: &u16| format!("\\u{unit:04x}");
+        let pieces = json.chars().map(|it| {
+            let codes: Vec<_> = it.encode_utf16(&mut [0; 2]).iter().map(code).collect();
+            if is_coded(it) { codes.concat() } else { it.to_string() }
+        });
+        pieces.collect::<String>()
+    };
+    let (python, go) = (with_codes(|it| !it.is_ascii()), with_codes(|it| "&<>".contains(it)));
+    let literal = value.replace('\\', "\\\\");
+    let html = value.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;");
+    let mut all = vec![value.to_owned(), json.to_owned(), python.replace('/', "\\/"), python, go];
+    all.extend([literal.replace('\'', "\\'"), literal, html]);
+    for reserved in [RESERVED, RESERVED_IN_PATH, RESERVED_IN_JAVASCRIPT] {
+        let url = utf8_percent_encode(value, reserved).to_string();
+        all.extend([url.replace("%20", "+"), url]);
+    }
+    all.into_iter().collect()
+}
+
 /// Whether the name of a variable makes its value a secret.
 fn is_secret(name: &str, value: &str) -> bool {
     let name = name.to_uppercase();
@@ -179,6 +200,9 @@ fn is_secret(name: &str, value: &str) -> bool {
         && name != "PWD"
         && (1..=parts.len())
             .any(|count| forms::names_credential(parts[..count].join("_").to_lowercase().as_bytes()));
+    if name.contains("WEBHOOK") && value.starts_with("https://") {
+        return true;
+    }
     if value.starts_with('/') {
         // So does one in 64 keys in Base64.
         return is_clear && !Path::new(value).exists() && !value.contains('.');
@@ -226,6 +250,9 @@ const CUTS: [&[u8]; 9] = [b"\"...", b"\n", b"...", "…".as_bytes(), " …".as_b
 /// After these, half of a short secret counts too.
 const ELLIPSES: [&[u8]; 4] = [b"...", b"\"...", "…".as_bytes(), " …".as_bytes()];
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
+const RESERVED_IN_JAVASCRIPT: &AsciiSet =
+    &RESERVED.remove(b'!').remove(b'\'').remove(b'(').remove(b')').remove(b'*');
 /// A variable with such a part may have a secret.
 const HINTS: [&str; 6] = ["TOKEN", "SECRET", "PASS", "CREDENTIAL", "KEY", "AUTH"];
 /// A variable that ends with such a part only says something about a secret.

@@ -72,6 +72,22 @@ fn a_secret_is_hidden_when_it_is_encoded_or_cut_short() {
 }
 
 #[test]
+fn a_secret_is_hidden_however_a_library_escapes_it() {
+    let redaction = knowing(&[("DB_PASSWORD", "a1 é/&\\\"z")]);
+    for text in [
+        "a1+%C3%A9%2F%26%5C%22z",
+        "a1%20%C3%A9/%26%5C%22z",
+        r#"a1 \u00e9/&\\\"z"#,
+        r#"a1 \u00e9\/&\\\"z"#,
+        r#"a1 é/\u0026\\\"z"#,
+        r#"a1 é/&\\"z"#,
+        r"a1 é/&amp;\&quot;z",
+    ] {
+        assert_eq!(redaction.text(text), "(hidden)", "{text}");
+    }
+}
+
+#[test]
 fn a_stray_quote_hides_only_its_line_but_a_key_is_hidden_to_its_end() {
     let key = "-----BEGIN PRIVATE KEY-----\nabc\ndef\n-----END PRIVATE KEY-----";
     assert_eq!(

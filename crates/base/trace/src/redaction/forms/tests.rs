@@ -84,6 +84,8 @@ const PLANTED: &[&str] = &[
     "logging in with password: «hunter2» now",
     "*2\r\n$4\r\nAUTH\r\n$«1\r\nx»\r\n*1",
     "  | password: «a b»",
+    "https://«0123456789abcdef»@host/1",
+    "[(b'x-api-key', b'«k1»'), (b'host', b'a')]",
     "sent Bearer «mF_9.B5f-4» to a",
     "postgresql://me:«p@ss»@db/shop",
     "redis://:«x»@cache:6379",

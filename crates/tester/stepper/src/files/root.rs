@@ -1,7 +1,8 @@
 //! The description of a host that is a container.
 //!
-//! Its whole tree is in the table of inodes (`files/tree.rs`), and its users are in `linux/credentials.rs`.
-//! The kernel executes only the image's loader, and `linux/loading.rs` maps the program.
+//! Its whole tree is in the table of inodes (`files/tree.rs`), and its users are in
+//! `linux/kernel/credentials.rs`. The kernel executes only the image's loader, and `linux/exec/loading.rs`
+//! maps the program.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

@@ -215,11 +215,6 @@ impl Stepper {
     }
 
     /// Cannot be called.
-    pub fn request_stacks(&mut self) {
-        match self.0 {}
-    }
-
-    /// Cannot be called.
     pub fn notices(&self) -> &SortedSet<Notice> {
         match self.0 {}
     }

@@ -9,7 +9,6 @@ use crate::channels::Side;
 use crate::linux::Stepper;
 use crate::linux::kernel::language::Language;
 use crate::linux::kernel::open_files::File;
-use crate::linux::kernel::signals::Info;
 use crate::linux::kernel::table::{self, Flag};
 use crate::linux::kernel::threads::{Interest, State, Task, Until, Wait};
 use crate::net::Protocol;
@@ -89,19 +88,6 @@ impl Stepper {
             paths.push(path("core"));
         }
         Ok(paths)
-    }
-
-    /// Makes the runtimes print their stacks in the next steps, after which most of them exit. Go and Java do
-    /// so on SIGQUIT, and Python's `faulthandler` on SIGABRT. Only the master of 0.4.0 asks for this.
-    pub fn request_stacks(&mut self) {
-        for process in self.working_processes() {
-            let is_caught = |&signal: &i32| self.kernel.signals.handler(process, signal).is_set();
-            if let Some(signal) = [libc::SIGQUIT, libc::SIGABRT].into_iter().find(is_caught) {
-                let info =
-                    Info::of_process(signal, libc::SI_USER, (1, self.kernel.processes[&process].user), 0);
-                self.kernel.post(process, None, info);
-            }
-        }
     }
 
     /// The processes, without wrappers such as a shell that has started the server.

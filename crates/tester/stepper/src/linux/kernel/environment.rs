@@ -18,7 +18,7 @@ pub(crate) fn variables(program: &Program) -> SortedMap<OsString, OsString> {
         variables.insert("TMPDIR".into(), "/dev/shm".into());
     }
     if !program.is_users_test {
-        // For `request_stacks`. An empty value turns it off.
+        // Python then prints its stacks when it crashes. An empty value turns it off.
         variables.entry("PYTHONFAULTHANDLER".into()).or_insert_with(|| "1".into());
         // Otherwise the first run could write bytecode caches, and later runs would read them.
         variables.insert("PYTHONDONTWRITEBYTECODE".into(), "1".into());

@@ -249,10 +249,14 @@ impl System {
             digest,
             redaction: Redaction::default(),
         };
-        system.check_faults_of_services(&top)?;
-        system.check_custom_faults(&top)?;
-        fault_kinds::check_quorum(&system.servers, &top)?;
+        system.check_faults(&top)?;
         Ok(system)
+    }
+
+    fn check_faults(&self, top: &Table<'_>) -> Result<(), Mistake> {
+        self.check_faults_of_services(top)?;
+        self.check_custom_faults(top)?;
+        fault_kinds::check_quorum(&self.servers, top)
     }
 
     fn check_custom_faults(&self, top: &Table<'_>) -> Result<(), Mistake> {

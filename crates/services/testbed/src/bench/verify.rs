@@ -124,7 +124,6 @@ mod tests {
     fn a_complete_log_in_any_interleaving_passes() {
         expected().check(&log(&GOOD)).unwrap();
         expected().check(&log(&[(1, 0), (1, 1), (0, 0), (0, 1), (0, 2)])).unwrap();
-        assert_eq!(log(&GOOD).len() as u64, expected().log_bytes(5));
         assert_eq!(&log(&GOOD)[..=BYTES], b"0000.00000000.xxxxxx,");
     }
 

@@ -86,6 +86,10 @@ class Recovery(WithServer):
         self.assertIn('such as "no"', self.verdict(b"no", 2))
         self.verdict(b"no", 0, "run = './ask'\nunavailable = 75")
 
+    def test_a_command_that_waits_for_a_reply_blames_no_server(self):
+        self.write(["kill"], "run = './ask'", "b'ok 1' if is_new else peer.recv(1)")
+        self.assertIn("waited in vain for a reply", self.ovid("--seed=1", status=2))
+
     def test_a_server_that_recovers_and_a_command_that_has_finished_pass(self):
         self.verdict(b"ok 2", 0)
         self.verdict(b"", 0, "run = '[ -e done ] || ./ask >done'")

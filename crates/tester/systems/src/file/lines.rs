@@ -40,7 +40,7 @@ fn line_after_comment(text: &str) -> Option<&str> {
 }
 
 /// A line that is a command of its own, but would become arguments of the line before it. An indented line is
-/// a continuation, unless it repeats a program of the text.
+/// a continuation, unless it repeats a program of the text or runs a script of the folder.
 fn second_command<'a>(text: &'a str, base: &Path, container: Option<&Container>) -> Option<&'a str> {
     let margin = |word: &Word| {
         let line = &text[text[..word.span.start].rfind('\n').map_or(0, |at| at + 1)..];
@@ -56,11 +56,13 @@ fn second_command<'a>(text: &'a str, base: &Path, container: Option<&Container>)
             }
             let is_repeated = programs.iter().any(|it| it.text == word.text);
             let is_second = if margin(word) > margin(&words[0]) {
-                is_repeated && !wants_argument(&words[..place])
+                (is_repeated || word.text.starts_with("./") && is_script(word, base))
+                    && !wants_argument(&words[..place])
             } else {
                 word.text == words[0].text
                     || container.is_some_and(|it| is_program_in(it, word))
-                    || (is_repeated || is_program(text, word, base)) && !wants_argument(&words[..place])
+                    || (is_repeated || is_command(text, &words[place..], base))
+                        && !wants_argument(&words[..place])
             };
             if is_second {
                 return text[word.span.start..].lines().next();
@@ -70,17 +72,31 @@ fn second_command<'a>(text: &'a str, base: &Path, container: Option<&Container>)
     None
 }
 
+/// Whether the words begin with a program, perhaps after variables for it on the same line.
+fn is_command(text: &str, words: &[Word], base: &Path) -> bool {
+    let first = &words[0];
+    let is_variable = first.text.starts_with(|it: char| it.is_ascii_uppercase()) && first.text.contains('=');
+    let is_on_line = |word: &&Word| !text[first.span.start..word.span.start].contains('\n');
+    let behind = program(words).first().filter(|_| is_variable).filter(is_on_line);
+    [Some(first), behind].into_iter().flatten().any(|word| is_program(text, word, base))
+}
+
+fn is_script(word: &Word, base: &Path) -> bool {
+    word.text.contains('/') && is_executable(&base.join(word.text.trim_start_matches("$PWD/")))
+}
+
 fn is_program(text: &str, word: &Word, base: &Path) -> bool {
     let spelling = &text[word.span.start..];
     let value = spelling.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '_');
     let assigns_output = ["=$(", "=\"$(", "=`"].iter().any(|it| value.starts_with(it));
-    if word.text.contains('/') && is_executable(&base.join(&word.text)) {
-        return true;
-    }
     // The build may not have made the program yet.
     let is_unbuilt = word.text.starts_with("./") && !base.join(&word.text).exists();
     let is_installed = !word.text.contains('/') && in_path(&word.text).is_some();
-    assigns_output || is_unbuilt || is_installed || COMMON.split(' ').any(|it| it == word.name())
+    assigns_output
+        || is_script(word, base)
+        || is_unbuilt
+        || is_installed
+        || COMMON.split(' ').any(|it| it == word.name())
 }
 
 fn is_program_in(container: &Container, word: &Word) -> bool {
@@ -96,7 +112,8 @@ fn wants_argument(words: &[Word]) -> bool {
     let name = first.name().trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
     let operands = rest.iter().filter(|it| !it.text.starts_with('-')).count();
     last.ends_with(['<', '>'])
-        || ["--", "-m", "run", "exec"].contains(&last)
+        || ["--", "-m"].contains(&last)
+        || ["run", "exec"].contains(&last) && (operands == 1 || name == "docker")
         || operands == 0 && LAUNCHERS.split(' ').any(|it| it == name)
         || operands == 1 && ["chroot", "flock", "ssh"].contains(&name)
 }
@@ -126,6 +143,10 @@ mod tests {
             ("ask a", "total=$(ask b)"),
             ("ask a", "! ask b"),
             ("ask a", "cat b"),
+            ("ask a", "MODE=x cat b"),
+            ("ask a", "$PWD/bin/sh b"),
+            ("ask a", "  ./bin/sh b"),
+            ("python3 ask.py run", "./audit"),
             ("ask a # why", "  && ask b"),
         ] {
             assert_eq!(ignored_line(&format!("{first}\n{second}")), Some(second.trim()));
@@ -144,6 +165,8 @@ mod tests {
             "flock lock\ntest -e a",
             "ask '#'\n--all # why\n",
             "dd\nif=a",
+            "ask\n--with cat",
+            "poetry run\npytest",
         ] {
             assert_eq!(ignored_line(text), None, "{text}");
         }

@@ -1,8 +1,10 @@
 //! Confirms that a system serves the test's commands again after the faults.
 //!
 //! Exit statuses do not show that, because a command that tolerates faults also passes if it is refused. A
-//! server that no longer answers at all has failed. The meaning of a reply is only a guess, so a system that
-//! seems to answer with refusals gets no verdict.
+//! server that closes every connection unanswered has failed. The meaning of a reply is only a guess, and a
+//! command that waits in vain may be reading an empty queue, so such a system gets no verdict.
+
+use std::time::Duration;
 
 use ovid_agent::sorted::SortedSet;
 use ovid_cluster::hosts::CHECKER;
@@ -50,12 +52,13 @@ impl<'a> Tester<'a> {
             return Ok(());
         }
         let (began, limit) = (self.now(), self.system.progress_timeout);
-        let (mut unfamiliar, mut first_sign) = (None, None);
+        let (mut unfamiliar, mut first_sign, mut has_waited) = (None, None, false);
         for round in 1.. {
             for &(role, command) in probes {
                 number += 1;
                 self.watchers().replies.listen();
                 self.install_import_watch(CHECKER)?;
+                let launched = self.now();
                 let Launched { ending, sign, .. } =
                     self.launch(CHECKER, command, None, Turn::Request(number)).await?;
                 let answer = self.watchers().replies.answer();
@@ -69,7 +72,7 @@ impl<'a> Tester<'a> {
                 }
                 first_sign.get_or_insert(sign);
                 match answer {
-                    Answer::Silence => {}
+                    Answer::Silence => has_waited |= self.now().since(launched) >= SHORTEST_WAIT,
                     Answer::Service => return Ok(()),
                     _ if trusts_status => return Ok(()),
                     // Replies that vary are data.
@@ -87,14 +90,10 @@ impl<'a> Tester<'a> {
             }
             self.sleep_until((self.now() + POLL_INTERVAL.max(took / 2)).min(began + limit)).await;
         }
-        let (Command { text, line, .. }, seconds) = (&probes[0].1, limit.as_secs());
-        if let Some(reply) = refusal {
-            self.cluster().tell(News::Abandoned(Some(format!(
-                "The system may not have recovered. For {seconds} s after the faults, `{text}` (line {line}) \
-                 passed, but got only replies such as \"{reply}\", unlike before them. Let the command exit with \
-                 75 if it is not served, and set `unavailable = 75`."
-            ))));
+        if refusal.is_some() || has_waited {
+            self.cluster().tell(News::Abandoned(Some(doubt(&probes[0].1, refusal.as_deref(), limit))));
         } else {
+            let (Command { text, line, .. }, seconds) = (&probes[0].1, limit.as_secs());
             let text = format!(
                 "No progress after healing: no server answered `{text}` (line {line}) or any other command within \
                  {seconds} s (`progress-timeout`). The command exits with status 0 without an answer."
@@ -114,5 +113,21 @@ impl<'a> Tester<'a> {
     }
 }
 
+fn doubt(Command { text, line, .. }: &Command, reply: Option<&str>, limit: Duration) -> String {
+    let what = match reply {
+        Some(reply) => format!(
+            "got only replies such as \"{reply}\", unlike before them. Let the command exit with 75 if it is not \
+             served, and set `unavailable = 75`"
+        ),
+        None => "waited in vain for a reply. Add a `check` that needs one".to_owned(),
+    };
+    let seconds = limit.as_secs();
+    format!(
+        "The system may not have recovered. For {seconds} s after the faults, `{text}` (line {line}) passed, but {what}."
+    )
+}
+
+/// A command that ends sooner without a reply was turned away, and has not timed out.
+const SHORTEST_WAIT: Duration = Duration::from_millis(100);
 /// A command may choose at random whether it uses a server.
 const IDLE_ROUNDS: u32 = 3;

@@ -14,7 +14,9 @@ pub(crate) struct Replies {
     /// The first words and all words of the replies of the system while it worked.
     healthy_kinds: SortedSet<String>,
     healthy_words: SortedSet<String>,
-    /// Those are collected until a fault has begun, and a command that got a reply has passed.
+    /// The words for a refusal that the commands have sent themselves. In a reply, they are stored data.
+    echoed_words: SortedSet<String>,
+    /// The healthy replies are collected until a fault has begun, and a command that got a reply has passed.
     has_fault: bool,
     has_whole_request: bool,
     /// The last two, since an error may have a header and a body.
@@ -46,6 +48,11 @@ impl Replies {
                 let replies =
                     activity.messages.iter().filter(|(to, data)| *to >= CHECKER && !data.is_empty());
                 replies.for_each(|(_, data)| self.note(data));
+            }
+            Action::Activity(activity) => {
+                for (_, data) in activity.messages {
+                    self.note_request(data);
+                }
             }
             _ => {}
         }
@@ -84,8 +91,20 @@ impl Replies {
         }
     }
 
+    fn note_request(&mut self, data: &[u8]) {
+        if self.echoed_words.len() < WORDS_MAX {
+            let label = Label::new("send", data, 0);
+            self.echoed_words.extend(words(&label).filter(|it| means_refusal(it)).map(str::to_owned));
+        }
+    }
+
     fn note(&mut self, data: &[u8]) {
-        let label = Label::new("send", data, 0);
+        let mut label = Label::new("send", data, 0);
+        // A label has no numbers, and these replies begin with the same word as a success.
+        if let [b'H', b'T', b'T', b'P', b'/', _, b'.', _, b' ', class @ (b'4' | b'5'), ..] = data {
+            label.text += if *class == b'4' { " 4xx" } else { " 5xx" };
+        }
+        label.text = label.text.replace(" ok false", " ok=false").replace(" success false", " success=false");
         if let Some(kinds) = &mut self.kinds {
             kinds.insert(label.family().to_owned());
         } else if !(self.has_fault && self.has_whole_request) && self.healthy_words.len() < WORDS_MAX {
@@ -96,7 +115,9 @@ impl Replies {
     }
 
     fn refusal(&self) -> Option<&Label> {
-        let is_new_refusal = |word: &str| means_refusal(word) && !self.healthy_words.contains(word);
+        let is_new_refusal = |word: &str| {
+            means_refusal(word) && !self.healthy_words.contains(word) && !self.echoed_words.contains(word)
+        };
         self.latest.iter().flatten().find(|label| words(label).any(is_new_refusal))
     }
 }
@@ -109,8 +130,8 @@ fn words(label: &Label) -> impl Iterator<Item = &str> {
 /// Binary protocols put letters before their words, as in `SFATAL`.
 fn means_refusal(word: &str) -> bool {
     let word = word.to_ascii_lowercase();
-    ["err", "busy", "gateway", "loading", "misconf", "readonly"].contains(&word.as_str())
-        || ["denied", "error", "fail", "fatal", "refus", "reject", "unavail"]
+    ["4xx", "5xx", "err", "busy", "loading", "misconf", "readonly"].contains(&word.as_str())
+        || ["=false", "denied", "error", "fail", "fatal", "refus", "reject", "unavail"]
             .iter()
             .any(|it| word.contains(it))
 }
@@ -123,9 +144,14 @@ mod tests {
 
     fn answer(before: &[&str], after: &[&str]) -> Answer {
         let mut replies = Replies::default();
-        before.iter().for_each(|it| replies.note(it.as_bytes()));
+        replies.note_request(b"set job rejected");
+        for reply in before {
+            replies.note(reply.as_bytes());
+        }
         replies.listen();
-        after.iter().for_each(|it| replies.note(it.as_bytes()));
+        for reply in after {
+            replies.note(reply.as_bytes());
+        }
         replies.answer()
     }
 
@@ -142,7 +168,11 @@ mod tests {
     fn an_error_is_a_refusal_if_the_command_ends_with_it() {
         let refusal = |text: &str| Answer::Refusal(text.to_owned());
         let http = answer(&["HTTP/1.1 200 OK", "7"], &["HTTP/1.1 503 Service Unavailable", "0"]);
-        assert_eq!(http, refusal("HTTP Service Unavailable"));
+        assert_eq!(http, refusal("HTTP Service Unavailable 5xx"));
+        assert_eq!(answer(&["HTTP/1.1 200 OK"], &["HTTP/1.1 423 Locked"]), refusal("HTTP Locked 4xx"));
+        assert_eq!(answer(&["HTTP/1.1 404"], &["HTTP/1.1 404"]), Answer::Service);
+        assert_eq!(answer(&[r#"{"ok": true}"#], &[r#"{"ok": false}"#]), refusal("ok=false"));
+        assert_eq!(answer(&["+OK"], &["+OK", "+rejected"]), Answer::Service);
         assert_eq!(answer(&["+OK"], &["+OK", "-LOADING wait"]), refusal("LOADING wait"));
         assert_eq!(answer(&["+OK"], &["-ERR exists", "+OK", "+OK"]), Answer::Service);
     }

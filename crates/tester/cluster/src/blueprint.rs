@@ -190,7 +190,7 @@ impl Blueprint {
     }
 
     /// Whether the description, or a small file in the user's folder, has the name [`CONTROL_PROGRAM`]. A
-    /// wrong guess costs only time: see [`Observations::lacks_tracking`](crate::Observations::lacks_tracking).
+    /// wrong guess costs only time: see [`crate::Observations::lacks_tracking`].
     pub(crate) fn uses_controls(&self) -> bool {
         *self.mentions_control.get_or_init(|| {
             let files = self.folders().image.first_files();

@@ -78,8 +78,8 @@ pub(crate) fn for_certificates(folders: &Folders, epoch_ns: u64) -> u64 {
     days.min_by_key(|day| (invalid(day), *day)).unwrap_or(epoch_ns)
 }
 
-/// That of the first certificate in a PEM file, in nanoseconds since 1970. Its DER has no other sequence of two
-/// times (RFC 5280, section 4.1.2.5), so no parser is needed.
+/// That of the first certificate in a PEM file, in nanoseconds since 1970. Its DER has no other sequence of
+/// two times (RFC 5280, section 4.1.2.5), so no parser is needed.
 fn validity(pem: &str) -> Option<Range<u64>> {
     let (body, _) = pem.split_once("-----BEGIN CERTIFICATE-----")?.1.split_once('-')?;
     let der = BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).ok()?;

@@ -40,7 +40,7 @@ fn line_after_comment(text: &str) -> Option<&str> {
 }
 
 /// A line that is a command of its own, but would become arguments of the line before it. An indented line is
-/// a continuation, unless it repeats a program of the text or runs a script of the folder.
+/// a continuation, unless it repeats a program of the text.
 fn second_command<'a>(text: &'a str, base: &Path, container: Option<&Container>) -> Option<&'a str> {
     let margin = |word: &Word| {
         let line = &text[text[..word.span.start].rfind('\n').map_or(0, |at| at + 1)..];
@@ -56,8 +56,7 @@ fn second_command<'a>(text: &'a str, base: &Path, container: Option<&Container>)
             }
             let is_repeated = programs.iter().any(|it| it.text == word.text);
             let is_second = if margin(word) > margin(&words[0]) {
-                (is_repeated || word.text.starts_with("./") && is_script(word, base))
-                    && !wants_argument(&words[..place])
+                is_repeated && !wants_argument(&words[..place])
             } else {
                 word.text == words[0].text
                     || container.is_some_and(|it| is_program_in(it, word))
@@ -145,7 +144,6 @@ mod tests {
             ("ask a", "cat b"),
             ("ask a", "MODE=x cat b"),
             ("ask a", "$PWD/bin/sh b"),
-            ("ask a", "  ./bin/sh b"),
             ("python3 ask.py run", "./audit"),
             ("ask a # why", "  && ask b"),
         ] {

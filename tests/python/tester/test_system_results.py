@@ -12,13 +12,14 @@ from systems import InFolder
 
 UNITTEST = ["--", sys.executable, "-m", "unittest"]
 SEARCH = ["--seeds=4", "--shrink-limit=0", "--saved-failures=on", "--junit=junit.xml"]
+# No canary may be a constant, because the results have the host's bytecode cache.
 LEAKS = """import os, random, unittest
 PASSWORD, WORD = os.environ["DB_PASSWORD"], os.environ["MAIL_PASS"]
 class Leaks(unittest.TestCase):
     pass
 def leak(self):
     print(f"password={PASSWORD} got {WORD} and a {WORD}monger", flush=True)
-    print("curl -u ann:" + "u5er" * 2, "-H 'X-Api-Key: " + "k3y" * 3 + "'", flush=True)
+    print("curl -u ann:" + "U5ERU5ER".lower(), "-H 'X-Api-Key: " + "K3YK3YK3Y".lower() + "'", flush=True)
     open("session", "w").write(PASSWORD)
     self.assertTrue(random.randrange(2), f"cannot log in with {PASSWORD}")
 setattr(Leaks, "test_" + PASSWORD, leak)

@@ -49,7 +49,7 @@ impl Replies {
                     activity.messages.iter().filter(|(to, data)| *to >= CHECKER && !data.is_empty());
                 replies.for_each(|(_, data)| self.note(data));
             }
-            Action::Activity(activity) => {
+            Action::Activity(activity) if step.host >= CHECKER => {
                 for (_, data) in activity.messages {
                     self.note_request(data);
                 }

@@ -61,6 +61,7 @@ SINGLE = {
     "failed": "a grade needs all tests",
     "explain_all": "the feedback pages explain every failure",
     "syscall_log": "it is for debugging one submission",
+    "costs": "it measures one submission",
     "replay": "it repeats one test of one submission",
     "list": "it grades nothing",
     "check": "it grades the lab's own submissions",

@@ -215,6 +215,7 @@ def make_parser() -> argparse.ArgumentParser:
         help="decides random numbers, delays and thread scheduling in virtual time; "
         "--repeat continues with N+1 (default: 1)",
     )
+    parser.add_argument("--costs", action="store_true", help="at the end, show where the CPU time went")
     how.add_argument(
         "--search",
         type=zero_or_more,
@@ -435,6 +436,7 @@ def needs_virtual_time(options: argparse.Namespace) -> str | None:
         "--stop-at": options.stop_at is not None,
         "--attach": options.attach is not None,
         "--syscall-log": options.syscall_log,
+        "--costs": options.costs,
         "--seed": options.seed is not None,
         "--search": options.has_search and options.search not in (0, search.SCRIPTS),
     }

@@ -31,6 +31,7 @@ from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master import CHECKOUT
 from ovid_master.run.trials import PTRACE
 from ovid_master.system import console, groups
+from ovid_master.system.costs import Costs
 
 
 class Interrupted(BaseException):
@@ -49,6 +50,7 @@ class SingleRun:
         self.options, self.debug, self.progress = call.options, call.debug, call.progress
         self.lab = choice.lab
         self.results: dict[str, Result] = {}
+        self.costs = Costs() if self.options.costs else None
         self.explains_early = True  # whether a report may say what was expected while tests still run
 
     def grade(self, given: given_submission.Given, hidden: list[str]) -> int:
@@ -112,6 +114,9 @@ class SingleRun:
         last, failed = self.call.files.finish(summary)
         if last:
             print(last, end="", flush=True)
+        if self.costs:
+            self.costs.add_time("grader", time.process_time())
+            print(self.costs, file=sys.stderr)
         if failed is not None:
             raise failed
         kinds = {kind for kind, _ in self.call.files.wanted}
@@ -154,6 +159,7 @@ class SingleRun:
             commands=self.lab.commands(),
             unlisted=self.lab.unlisted(),
             is_for_hosts=isinstance(self.lab, SystemLab),
+            costs=self.costs,
         )
 
     def _is_own(self) -> bool:

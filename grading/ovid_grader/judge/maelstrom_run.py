@@ -113,6 +113,7 @@ class MaelstromTester(Tester):
         def command(temporary: str, output: str, traces: str | None) -> list[str]:
             own = ["--bin", f"./{PROGRAM}", "--store", f"{temporary}/store", "--for-grader", output]
             own += ["--trace-file", f"{traces}/trace.jsonl"] if traces else ["--no-trace"]
+            own += self.submission.costs_flag() if VIRTUAL_TIME in words else []
             return ["maelstrom", "test", *own, *visit.flags.words(), *words]
 
         if is_first:

@@ -73,7 +73,7 @@ class Sessions:
                 self._idle[is_hidden].append(own)
             if not self._is_usable:
                 self._close()
-        return finished
+        return finished and self._submission.without_costs(finished)
 
     def make_room(self) -> None:
         """Call this before starting another sandbox."""

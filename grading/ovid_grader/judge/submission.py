@@ -35,6 +35,7 @@ from ovid_grader.sandbox.work_folder import WorkFolder, remove_tree
 from ovid_master.run.trials import NAMESPACES
 from ovid_master.system import trace_files
 from ovid_master.system.console import SOURCES_VARIABLE
+from ovid_master.system.costs import Costs
 from ovid_master.system.mounts import Surroundings
 from ovid_master.system.text import printable
 
@@ -95,6 +96,7 @@ class Submission:
     commands: str = ""
     unlisted: list[str] = field(default_factory=list)
     is_for_hosts: bool = False  # whether `ovid test` runs it
+    costs: Costs | None = None  # with --costs: the sum of its runs
     test_place: str = ""  # without namespaces or tracing: the folder that each sandbox gets in turn
     # See upload_images.py.
     image_folder: str | None = None
@@ -300,16 +302,23 @@ class Submission:
         order.master, order.stepper = os.path.join(self.master, "master.py"), self.stepper
         return order
 
-    @staticmethod
-    def master_arguments(order: Order, arguments: list[str], is_traced: bool, relay: str) -> list[str]:
+    def master_arguments(self, order: Order, arguments: list[str], is_traced: bool, relay: str) -> list[str]:
         """Adds the options that depend on the sandbox."""
         words, temporary = ["-", "--directory", order.folder, *arguments], order.environment["TMPDIR"]
-        words += ["--server-output", order.output]
+        words += ["--server-output", order.output, *self.costs_flag()]
         # They stay until the sandbox ends, so that they count against the disk limit.
         words += ["--server-folders", os.path.join(temporary, HOSTS_FOLDER)]
         words += ["--relay", relay] if relay else []
         words += ["--surroundings", order.surroundings] if relay and order.surroundings else []
         return words + ["--keep-capture", "--trace", os.path.join(temporary, trace_files.FOLDER)] * is_traced
+
+    def costs_flag(self) -> list[str]:
+        """For the master and for ovid's tests in virtual time."""
+        return ["--costs"] if self.costs else []
+
+    def without_costs(self, finished: Finished) -> Finished:
+        """Moves the table of `--costs` from a run's output to the sum."""
+        return replace(finished, stderr=self.costs.take_from(finished.stderr)) if self.costs else finished
 
     def run_program(self, limits: Limits, command: list[str], standard_input: str) -> Finished:
         """A program in place of the master, in a fresh copy of what was built."""
@@ -367,7 +376,7 @@ class Submission:
             finished = self.sandboxes.run(order, on_line)
             if order.private and order.keep and finished.outcome.status == 0:
                 copy_tree(order.folder, order.keep, self.isolation.uid, [])
-        return finished
+        return self.without_costs(finished)
 
     @contextlib.contextmanager
     def occupy(self, order: Order) -> Iterator[None]:

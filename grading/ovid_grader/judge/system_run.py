@@ -181,7 +181,7 @@ class SystemTester(Tester):
     def _start(self, words: list[str], tree: str, limits: Limits, visit: Visit) -> Run:
         def command(temporary: str, _output: str, _traces: str | None) -> list[str]:
             store = os.path.join(temporary, STORE)
-            return [*words, f"--store={store}", f"--json={store}/{REPORT}"]
+            return [*words, f"--store={store}", f"--json={store}/{REPORT}", *self.submission.costs_flag()]
 
         folder = Path(tempfile.mkdtemp(prefix="trace-", dir=self.submission.work))
         finished = self.submission.run_ovid(

@@ -7,6 +7,7 @@ import os
 import shlex
 import signal
 import sys
+import time
 
 from ovid_master.commands.dry_run import dry_run
 from ovid_master.commands.execution import (
@@ -36,6 +37,7 @@ from ovid_master.script import survey
 from ovid_master.script.lab_file import LabFile
 from ovid_master.system import console, groups
 from ovid_master.system.calling import quiet_on_closed_pipe
+from ovid_master.system.costs import Costs
 from ovid_master.system.debug_flags import DebugFlags
 from ovid_master.trace.report import OutputLost
 
@@ -61,8 +63,10 @@ def main(words: list[str]) -> int:
     flags = DebugFlags.of(options)
     if flags.given() and (mistake := flags.unknown_host(survey.survey(whole or b"", lab).servers)):
         usage(mistake)
+    costs = Costs() if options.costs else None
     if virtual:
         virtual.engine.console = console.inherited() or open_console(options, flags)
+        virtual.engine.costs = costs
     out = open_report(options, trace_directory(options.trace) if options.trace else None)
     head = peek() if whole is None and not interactive else b""
     settings = make_settings(options, lab, None if interactive else whole or head, out, virtual)
@@ -99,4 +103,7 @@ def main(words: list[str]) -> int:
                 f"{virtual.now():.1f} s of virtual time, seed {virtual.seed}, hash {virtual.fingerprint()}"
             )
         out.end(status)
+    if costs:
+        costs.add_time("master", time.process_time())
+        print(costs, file=sys.stderr, flush=True)
     return status

@@ -119,6 +119,9 @@ def make_parser() -> argparse.ArgumentParser:
         metavar="N",
         help="with --virtual-time: decides random numbers and thread scheduling (default: 1)",
     )
+    parser.add_argument(
+        "--costs", action="store_true", help="with --virtual-time: at the end, show where the CPU time went"
+    )
     disks.add_argument(
         "--power-loss",
         action="store_true",

@@ -42,8 +42,8 @@ def virtual_time_of(
             usage(f"{'--power-loss' if options.power_loss else '--seed'} needs --virtual-time")
         if flags.given():
             usage(f"{flags.given()[0]} needs --virtual-time")
-        if options.syscall_log:
-            usage("--syscall-log needs --virtual-time")
+        if options.syscall_log or options.costs:
+            usage(f"{'--costs' if options.costs else '--syscall-log'} needs --virtual-time")
         return None
     if options.syscall_log and not options.trace:
         usage("--syscall-log needs --trace, which names the folder for the log")

@@ -12,6 +12,7 @@ from typing import IO, Any, NamedTuple
 
 from ovid_master import VERSION
 from ovid_master.system import console, groups, linux, own_program, process
+from ovid_master.system.costs import Costs
 from ovid_master.system.traced_host import KILL_SECONDS, Unavailable
 
 # A server notices these only when time passes.
@@ -49,6 +50,7 @@ class Engine:
         self.console: list[int] = []  # the descriptors of console.py
         self.now_us, self.hash = 0, "0" * 12
         self.is_closed = False
+        self.costs: Costs | None = None  # If it is set, `close` adds the engine's work.
         # Whether a request may have made a connection ready since the clock last reported them.
         self.has_news = True
         self._failure: Unsupported | None = None
@@ -102,6 +104,10 @@ class Engine:
         if self.lent:
             self._requests = []
             self.ask_quietly("end")
+        costs, self.costs = self.costs, None
+        if costs and self._pipes:
+            self._requests = []
+            costs.take_from(f"{self.ask_quietly('costs')}\n".encode())
         popen, self._popen, self.is_closed = self._popen, None, True
         for pipe in self._pipes or ():
             with contextlib.suppress(OSError):

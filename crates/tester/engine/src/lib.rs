@@ -28,7 +28,7 @@ pub mod remote;
 mod shape;
 
 pub use ovid_stepper::{
-    BOOT_NS, Command, Coverage, CoveredLine, Discard, DiskUse, EPOCH_NS, Error, FileAttributes, Files,
+    BOOT_NS, Command, Costs, Coverage, CoveredLine, Discard, DiskUse, EPOCH_NS, Error, FileAttributes, Files,
     FixedHasher, Focus, Hold, Host, Image, Incident, IncidentKind, Mount, MountSource, Notice, PowerLoss,
     Preemption, Program, Resource, Root, RootMount, Share, SourceLine, Strategy, Stream, UserLimits,
     pin_thread, user_limits, without_session,

@@ -18,11 +18,14 @@ use std::fs::File;
 use std::io::{self, BufRead, Write};
 use std::rc::Rc;
 
+use ovid_stepper::{Costs, Work};
+
 use self::messages::{Reply, Request};
 use self::requests::{Master, State};
 pub use self::shelf::Shelf;
 use crate::{CallLog, Engine, Journal, Record, Settings};
 
+#[derive(Default)]
 struct Server {
     shelf: Option<Shelf>,
     run: Option<Run>,
@@ -32,6 +35,8 @@ struct Server {
     steps_max: Rc<Cell<u64>>,
     /// What has happened since the last reply.
     reply: Reply,
+    /// The work that a master has been told about.
+    reported: Costs,
 }
 
 struct Run {
@@ -43,9 +48,9 @@ struct Run {
 
 /// Serves requests until they end, and then kills the programs. Without a shelf, runs share nothing.
 pub fn serve(shelf: Option<Shelf>, requests: impl BufRead, mut replies: impl Write) -> io::Result<()> {
-    let mut server =
-        Server { shelf, run: None, files: Vec::new(), steps_max: Rc::default(), reply: Reply::default() };
+    let mut server = Server { shelf, ..Server::default() };
     for line in requests.lines() {
+        Work::RoundTrip.count();
         for request in serde_json::from_str::<Vec<Request>>(&line?)? {
             server.answer(request)?;
         }
@@ -65,6 +70,10 @@ impl Server {
         let invalid = || io::Error::other("the master sent a request that does not fit the state of the run");
         match (request, &mut self.run) {
             (Request::Version, _) => self.reply.result = env!("CARGO_PKG_VERSION").into(),
+            (Request::Costs, _) => {
+                let earlier = std::mem::replace(&mut self.reported, Costs::so_far());
+                self.reply.result = self.reported.since(&earlier).to_string().into();
+            }
             (Request::Begin { key, seed, steps_max }, None) => {
                 self.files.clear();
                 let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max });

@@ -55,7 +55,11 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
         ovid_search::hide_from_programs()?;
     }
     if args.stepping.virtual_time {
-        return virtual_time::test(args, &stop).map(exit_code);
+        let result = virtual_time::test(args, &stop);
+        if args.stepping.costs {
+            ovid_search::print_costs();
+        }
+        return result.map(exit_code);
     }
     let mut worst = Validity::Valid;
     for (number, seed) in (1..).zip(args.seeds()) {

@@ -30,7 +30,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use self::budget::{Budget, work_of};
 pub use self::case::{CHOSEN_CRASH, Case, Choices, Happened, Numbers, Selection};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
-pub use self::progress::{Pace, progress_bar, real_now};
+pub use self::progress::{Pace, print_costs, progress_bar, real_now};
 pub use self::recording::threads::{LONGEST_HOLD, Threads};
 pub use self::recording::transcript::{earlier_transcript, repeatability};
 pub use self::recording::{Recording, Symptom, leak_notes};

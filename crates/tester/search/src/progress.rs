@@ -7,9 +7,14 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
-use ovid_engine::Engine;
+use ovid_engine::{Costs, Engine};
 
 use crate::process::{is_time_up, note_last_position};
+
+/// Prints the table of `--costs`.
+pub fn print_costs() {
+    print_note(&Costs::so_far().to_string());
+}
 
 /// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
 pub(crate) struct ProgressLog {

@@ -227,3 +227,11 @@ pub fn pin_thread(_: usize) {}
 pub fn user_limits() -> crate::UserLimits {
     crate::UserLimits::default()
 }
+
+pub(crate) fn call_name(number: usize) -> String {
+    number.to_string()
+}
+
+pub(crate) fn cpu_times() -> [std::time::Duration; 2] {
+    Default::default()
+}

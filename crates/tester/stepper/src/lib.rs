@@ -67,6 +67,7 @@ mod strategy;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod sys;
 mod user_limits;
+mod work;
 // `build.rs` compiles it. This declaration is for rustfmt.
 #[cfg(any())]
 mod guest;
@@ -96,6 +97,7 @@ pub use self::linux::{Gdb, Keyboard, Stepper, pin_thread, user_limits};
 pub use self::session::without_session;
 pub use self::strategy::Strategy;
 pub use self::user_limits::UserLimits;
+pub use self::work::{Costs, Work};
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
 /// `stall_limit`, `cancel`, `patches_calls`, `logs_calls` and `reports_missing_calls` are equal.

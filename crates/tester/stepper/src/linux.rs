@@ -45,6 +45,7 @@ use self::scheduler::memory::MemoryLimit;
 pub use crate::host::affinity::pin_thread;
 use crate::net::Network;
 use crate::shared::random::Random;
+pub(crate) use crate::sys::cpu_times;
 use crate::{Error, Files, Notice, Program, sys};
 
 /// A program in virtual time. Dropping it kills all its processes.
@@ -64,6 +65,7 @@ impl Stepper {
     /// Starts a program. It executes its first instruction in the first step. A program with a host needs a
     /// network.
     pub fn start(program: &Program, files: Files, network: Option<Box<dyn Network>>) -> Result<Self, Error> {
+        crate::Work::Start.count();
         prepare_tracer(program);
         let (kernel, standard_files) = Kernel::new(program, files, network, Observers::new(program))?;
         let mut stepper = Self {
@@ -148,6 +150,10 @@ impl Drop for Stepper {
     fn drop(&mut self) {
         self.kernel.kill_processes();
     }
+}
+
+pub(crate) fn call_name(number: usize) -> String {
+    kernel::table::name(number as libc::c_long)
 }
 
 fn prepare_tracer(program: &Program) {

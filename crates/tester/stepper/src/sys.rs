@@ -320,7 +320,22 @@ pub(crate) fn wait(pid: i32) -> io::Result<(i32, c_int)> {
     let mut status = 0;
     // SAFETY: `status` outlives the call.
     let pid = retry(|| unsafe { libc::waitpid(pid, &raw mut status, WAIT_FLAGS) }.into())?;
+    crate::work::stops::count(status);
     Ok((pid as i32, status))
+}
+
+/// The CPU time of this process, and that of the children that it has waited for.
+pub(crate) fn cpu_times() -> [std::time::Duration; 2] {
+    [libc::RUSAGE_SELF, libc::RUSAGE_CHILDREN].map(|who| {
+        // SAFETY: the struct consists of integers, so zeros are valid, and it outlives the call.
+        let usage = unsafe {
+            let mut usage: libc::rusage = std::mem::zeroed();
+            libc::getrusage(who, &raw mut usage);
+            usage
+        };
+        let microseconds = [usage.ru_utime, usage.ru_stime].map(|it| it.tv_sec * 1_000_000 + it.tv_usec);
+        std::time::Duration::from_micros(microseconds.iter().sum::<i64>() as u64)
+    })
 }
 
 /// Raises the limit of open files as far as allowed. The stepper duplicates the descriptors of its programs.

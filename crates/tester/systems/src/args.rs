@@ -50,6 +50,9 @@ pub struct SystemArgs {
     /// The number of runs at a time [default: the number of CPUs]
     #[arg(long, value_name = "COUNT")]
     pub(crate) jobs: Option<NonZeroUsize>,
+    /// At the end, show where the CPU time went
+    #[arg(long)]
+    pub(crate) costs: bool,
     /// Run only this test of the suite, as named in the report. Can be repeated
     #[arg(long = "test", value_name = "NAME", conflicts_with_all = ["init", "merge"])]
     pub(crate) tests: Vec<String>,

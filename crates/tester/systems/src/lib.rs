@@ -62,6 +62,9 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     env_logger::try_init().ok();
     let mut args = args.resolved();
     let result = secrets::restore_command(&mut args).and_then(|()| dispatch(&args, files));
+    if args.costs {
+        ovid_search::print_costs();
+    }
     // Status 1 must mean that the system is wrong.
     Ok(ovid_search::exit_code(result.unwrap_or_else(|error| {
         reports::tell_grader(&args, &error);

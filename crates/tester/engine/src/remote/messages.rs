@@ -21,6 +21,8 @@ pub(super) enum Request {
     /// Takes a snapshot, because later runs are likely to differ from here on.
     Save,
     End,
+    /// The result is the table of the work since the last such request.
+    Costs,
 
     Host { host: u32, private_port: Option<u16> },
     /// The result is null, or the `kind` and the `text` of a failure.

@@ -160,6 +160,9 @@ pub(super) struct VirtualTimeArgs {
     /// The number of runs at a time [default: the number of CPUs]
     #[arg(long, value_name = "COUNT", requires = "virtual_time")]
     pub(super) jobs: Option<NonZeroUsize>,
+    /// At the end, show where the CPU time went
+    #[arg(long, requires = "virtual_time")]
+    pub(super) costs: bool,
     /// The counted work to spend on shrinking a failure, in seconds of an ordinary core [default: 30, or 0
     /// for one run with --seed]
     #[arg(long, value_name = "SECONDS", requires = "virtual_time")]

@@ -11,6 +11,7 @@ use std::{fs, io};
 
 use libc::{c_int, c_uint, iovec, user_regs_struct};
 
+use crate::Work;
 use crate::maps::{self, Mapping};
 pub(crate) use crate::net::Errno;
 use crate::sys::check;
@@ -171,6 +172,7 @@ impl Tracee {
         use std::os::unix::fs::FileExt as _;
         let Ok(mut code) = self.read(range.start, (range.end - range.start) as usize) else { return };
         edit(&mut code);
+        Work::CodeByte.add(code.len() as u64);
         let memory = fs::File::options().write(true).open(self.proc_path("mem"));
         // A kernel can be configured to refuse this.
         if memory.and_then(|it| it.write_all_at(&code, range.start)).is_err() {
@@ -181,11 +183,13 @@ impl Tracee {
     /// # Safety
     /// If the request treats `data` as a pointer, it must be valid for that access.
     unsafe fn request(self, request: c_uint, address: usize, data: usize) -> io::Result<()> {
+        Work::Ptrace.count();
         // SAFETY: the caller guarantees it.
         check(unsafe { libc::ptrace(request, self.0, address, data) }).map(drop)
     }
 
     pub(crate) fn read(self, address: u64, length: usize) -> Result<Vec<u8>, Errno> {
+        Work::Read.count();
         let mut bytes = vec![0; length];
         let local = iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: length };
         let remote = iovec { iov_base: address as *mut _, iov_len: length };
@@ -200,6 +204,7 @@ impl Tracee {
     }
 
     pub(crate) fn write(self, address: u64, bytes: &[u8]) -> Result<(), Errno> {
+        Work::Write.count();
         let local = iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
         let remote = iovec { iov_base: address as *mut _, iov_len: bytes.len() };
         // SAFETY: `local` describes `bytes`, which are only read. The kernel checks `remote`.
@@ -220,6 +225,7 @@ impl Tracee {
     }
 
     fn peek_word(self, address: u64) -> Result<[u8; 8], Errno> {
+        Work::Ptrace.count();
         let mut word = 0_u64;
         // SAFETY: unlike the C library's wrapper, the call stores the word that it has read.
         let result =
@@ -261,6 +267,7 @@ impl Tracee {
     }
 
     pub(crate) fn proc_path(self, name: &str) -> PathBuf {
+        Work::ProcFile.count();
         format!("/proc/{}/{name}", self.0).into()
     }
 
@@ -270,6 +277,7 @@ impl Tracee {
     }
 
     pub(crate) fn mappings(self) -> Vec<Mapping> {
+        Work::ProcFile.count();
         maps::of(self.0)
     }
 

@@ -55,6 +55,7 @@ impl Stepper {
             self.kernel.program.stall_limit,
             self.kernel.shared.mapping(),
         );
+        crate::Work::Copy.count();
         let copy = self.copy_with(purpose, files, network);
         self.kernel.watchdog.idle();
         if let Err(error) = &copy {

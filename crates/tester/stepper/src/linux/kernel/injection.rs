@@ -16,7 +16,7 @@ use crate::host::injection::BOUNDARY;
 use crate::host::socket::Address;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::{CODE, entry};
-use crate::sys;
+use crate::{Work, sys};
 
 impl Kernel {
     pub(crate) fn save_registers(&self, slot: usize, registers: &user_regs_struct) {
@@ -147,6 +147,7 @@ impl Kernel {
             tracee.resume(0);
             let status = self.next_stop(tracee)?;
             if status >> 16 == libc::PTRACE_EVENT_SECCOMP {
+                Work::Injection.count();
                 let process = self.process_of(tracee)?;
                 process.is_at_entry = true;
                 let call =
@@ -221,6 +222,7 @@ impl Kernel {
     pub(crate) fn fork(&mut self, call: &Call, flags: u64, pidfd_address: u64) -> Result<Tracee, Errno> {
         // The kernel asks for a restart if the watchdog's signal is pending.
         const ERESTARTNOINTR: i64 = 513;
+        Work::Fork.count();
         loop {
             let arguments = [flags | (CLONE_PARENT | SIGCHLD) as u64, 0, pidfd_address, 0, 0, 0];
             if self.reach_entry(call.tracee).is_err() || !call.replace(libc::SYS_clone, arguments) {

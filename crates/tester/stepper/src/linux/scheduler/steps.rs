@@ -24,6 +24,7 @@ impl Stepper {
     }
 
     pub(crate) fn begin_step(&mut self, now_ns: u64) {
+        crate::Work::Step.count();
         self.share_cpu();
         self.kernel.shared.clock.advance_to(now_ns);
         self.kernel.progress.step_end_ns = self.kernel.shared.clock.now() + STEP_NS_MAX;

@@ -8,7 +8,6 @@ use log::{debug, trace};
 
 use super::spinning::Pursuit;
 use super::switching::is_in_guest;
-use crate::Error;
 use crate::host::call::{self, Call};
 use crate::host::injection::BOUNDARY;
 use crate::host::tracee::{Errno, Tracee};
@@ -23,6 +22,7 @@ use crate::linux::kernel::{arch, missing, table};
 use crate::linux::syscalls::{self, filter};
 use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase, STATE, Shared, quick};
+use crate::{Error, Work, work};
 
 /// How far a thread runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,6 +166,7 @@ impl Stepper {
                     call.map_or(Ok(Turn::Continues), |call| self.enter_call(call))?
                 }
                 (_, libc::PTRACE_EVENT_EXEC) => {
+                    Work::Execution.count();
                     // The other threads and the closed descriptors must be forgotten before calls are
                     // injected.
                     self.kernel.executed(tracee);
@@ -251,10 +252,12 @@ impl Stepper {
         assert_eq!(call.tracee, self.kernel.task().tracee, "only the running thread makes a call");
         self.kernel.process_mut().is_at_entry = true;
         if *call::pc(&mut call.registers) == TRAP + arch::TRAP_CALL_END {
+            Work::Wait.count();
             // The guest has saved all threads.
             self.kernel.process_mut().saved_last = self.kernel.process_mut().loaded.take();
             return Ok(Turn::Ends);
         }
+        work::stops::count_call(call.number());
         trace!("stepper: stop call={}", table::name(call.number()));
         self.kernel.finish_traps(&call)?;
         self.on_call_entered(&call);

@@ -26,6 +26,7 @@ pub(crate) fn write_output(words: &[&str], file: &File) -> anyhow::Result<()> {
 fn run(words: &[&str], input: Stdio, out: Stdio) -> anyhow::Result<(String, String)> {
     let start = || Command::new(words[0]).args(&words[1..]).stdin(input).stdout(out).output();
     // The thread of an engine must have no other children.
+    ovid_engine::allow_children();
     let output = match std::thread::scope(|scope| scope.spawn(start).join().expect("it does not panic")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => bail!("it is not installed"),
         output => output?,

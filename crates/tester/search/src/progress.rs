@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
-use ovid_engine::{Costs, Engine};
+use ovid_engine::{Costs, Engine, coarse_now};
 
 use crate::process::{is_time_up, note_last_position};
 
@@ -18,22 +18,22 @@ pub fn print_costs() {
 
 /// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
 pub(crate) struct ProgressLog {
-    next: Mutex<Instant>,
+    next: Mutex<Duration>,
 }
 
 impl ProgressLog {
     pub(crate) fn new() -> Self {
-        Self { next: Mutex::new(real_now() + LOG_INTERVAL) }
+        Self { next: Mutex::new(coarse_now() + LOG_INTERVAL) }
     }
 
     /// Writes a line about a run that is at the virtual time `now`, unless the last line is recent.
-    pub(crate) fn write(&self, bar: &ProgressBar, seed: u64, now: Time, began: Instant) {
-        let (mut next, real) = (self.next.lock().unwrap_or_else(PoisonError::into_inner), real_now());
+    pub(crate) fn write(&self, bar: &ProgressBar, seed: u64, now: Time, began: Duration) {
+        let (mut next, real) = (self.next.lock().unwrap_or_else(PoisonError::into_inner), coarse_now());
         if real < *next {
             return;
         }
         *next = real + LOG_INTERVAL;
-        let (reached, took) = (now.since(Time::ZERO), real - began);
+        let (reached, took) = (now.since(Time::ZERO), real.saturating_sub(began));
         print_note(&format!(
             "{}: seed {seed} is at {:.1} virtual seconds after {} s",
             bar.message(),
@@ -48,7 +48,7 @@ impl ProgressLog {
 pub struct Pace {
     pub(crate) bar: ProgressBar,
     pub(crate) seed: u64,
-    pub(crate) began: Instant,
+    pub(crate) began: Duration,
     pub(crate) has_explained: Arc<AtomicBool>,
     pub(crate) stop: Arc<AtomicBool>,
 }
@@ -56,7 +56,7 @@ pub struct Pace {
 impl Pace {
     /// Call this between two steps. `name` gives those of the hosts. The run is not affected.
     pub fn check(&self, engine: &mut Engine, name: impl Fn(u32) -> String) {
-        let (reached, took) = (engine.now().since(Time::ZERO), real_now() - self.began);
+        let (reached, took) = (engine.now().since(Time::ZERO), coarse_now().saturating_sub(self.began));
         if is_time_up() && !self.stop.load(Ordering::Relaxed) {
             let heading =
                 format!("Seed {} had reached {:.1} virtual seconds.", self.seed, reached.as_secs_f64());
@@ -98,7 +98,8 @@ pub(crate) fn is_past(deadline: Option<Instant>) -> bool {
     deadline.is_some_and(|deadline| deadline <= real_now())
 }
 
-#[expect(clippy::disallowed_methods, reason = "progress and --budget are in real time")]
+/// Between the steps of a run, use [`coarse_now`] instead.
+#[expect(clippy::disallowed_methods, reason = "--budget is in real time")]
 pub fn real_now() -> Instant {
     Instant::now()
 }

@@ -29,7 +29,7 @@ use self::measuring::{Measured, Measurement};
 use crate::budget::Budget;
 use crate::case::{Case, Selection};
 use crate::lock;
-use crate::progress::{Pace, ProgressLog, progress_bar, real_now};
+use crate::progress::{Pace, ProgressLog, progress_bar};
 use crate::recording::Recording;
 use crate::scratch::Scratch;
 use crate::subject::{Subject, Trial};
@@ -277,7 +277,7 @@ impl<'a, S: Subject> Session<'a, S> {
         static FOLDERS: AtomicU64 = AtomicU64::new(0);
         let folder = self.scratch.path().join(FOLDERS.fetch_add(1, Ordering::Relaxed).to_string());
         let (length_s, mut shown_s) = (case.time_limit_s, 0);
-        let (seed, began) = (case.seed, real_now());
+        let (seed, began) = (case.seed, ovid_engine::coarse_now());
         let visit = if let Mode::Visited(visit) = mode { Some(visit) } else { None };
         // `loaded` counts from the start of the load.
         let mut goes_on = |now: Time, loaded: Duration| {

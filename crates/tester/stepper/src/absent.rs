@@ -223,6 +223,16 @@ impl Stepper {
 /// Does nothing on this platform.
 pub fn pin_thread(_: usize) {}
 
+/// Does nothing on this platform.
+pub fn allow_children() {}
+
+/// The real monotonic time.
+pub fn coarse_now() -> std::time::Duration {
+    #[expect(clippy::disallowed_methods, reason = "this is the real clock")]
+    static START: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
+    START.elapsed()
+}
+
 /// No program inherits any on this platform.
 pub fn user_limits() -> crate::UserLimits {
     crate::UserLimits::default()

@@ -93,7 +93,7 @@ pub use self::hash::FixedHasher;
 pub use self::host::supervise;
 pub use self::incident::{Incident, IncidentKind};
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
-pub use self::linux::{Gdb, Keyboard, Stepper, pin_thread, user_limits};
+pub use self::linux::{Gdb, Keyboard, Stepper, allow_children, coarse_now, pin_thread, user_limits};
 pub use self::session::without_session;
 pub use self::strategy::Strategy;
 pub use self::user_limits::UserLimits;

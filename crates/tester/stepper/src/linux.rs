@@ -45,13 +45,15 @@ use self::scheduler::memory::MemoryLimit;
 pub use crate::host::affinity::pin_thread;
 use crate::net::Network;
 use crate::shared::random::Random;
+pub use crate::sys::coarse_now;
 pub(crate) use crate::sys::cpu_times;
 use crate::{Error, Files, Notice, Program, sys};
 
 /// A program in virtual time. Dropping it kills all its processes.
 ///
 /// Only the thread that started a program can trace it. That thread may own many steppers. It must not start
-/// other child processes while it owns one, because a stepper reaps any child of the thread.
+/// other child processes while it owns one, because a stepper reaps any child of the thread. Before it
+/// starts a thread for that purpose, it must call [`allow_children`].
 pub struct Stepper {
     kernel: Kernel<Observers>,
     scheduler: Scheduler,
@@ -149,11 +151,18 @@ impl Stepper {
 impl Drop for Stepper {
     fn drop(&mut self) {
         self.kernel.kill_processes();
+        allow_children();
     }
 }
 
 pub(crate) fn call_name(number: usize) -> String {
     kernel::table::name(number as libc::c_long)
+}
+
+/// Lets a thread that owns a stepper start a process, or a thread that starts one, before its next step.
+/// Otherwise the process would inherit a trap on `rdtsc`, and crash.
+pub fn allow_children() {
+    kernel::arch::lift_traps();
 }
 
 fn prepare_tracer(program: &Program) {

@@ -16,6 +16,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::RwLock;
+use std::time::Duration;
 
 use libc::{c_int, c_long, pollfd};
 
@@ -221,6 +222,15 @@ pub(crate) fn describe_system(name: &str) -> [u8; size_of::<libc::utsname>()] {
     fields
 }
 
+/// The real monotonic time, to a few milliseconds. A precise clock is slow to read between steps, because it
+/// needs an instruction that traps there.
+pub fn coarse_now() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` outlives the call.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_COARSE, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 pub(crate) fn random() -> u64 {
     RandomState::new().hash_one(())
 }
@@ -325,7 +335,7 @@ pub(crate) fn wait(pid: i32) -> io::Result<(i32, c_int)> {
 }
 
 /// The CPU time of this process, and that of the children that it has waited for.
-pub(crate) fn cpu_times() -> [std::time::Duration; 2] {
+pub(crate) fn cpu_times() -> [Duration; 2] {
     [libc::RUSAGE_SELF, libc::RUSAGE_CHILDREN].map(|who| {
         // SAFETY: the struct consists of integers, so zeros are valid, and it outlives the call.
         let usage = unsafe {
@@ -334,7 +344,7 @@ pub(crate) fn cpu_times() -> [std::time::Duration; 2] {
             usage
         };
         let microseconds = [usage.ru_utime, usage.ru_stime].map(|it| it.tv_sec * 1_000_000 + it.tv_usec);
-        std::time::Duration::from_micros(microseconds.iter().sum::<i64>() as u64)
+        Duration::from_micros(microseconds.iter().sum::<i64>() as u64)
     })
 }
 

@@ -196,6 +196,7 @@ impl Workspace {
     }
 
     fn command(&self, line: &str) -> Command {
+        ovid_engine::allow_children();
         let mut command = Command::new(if self.is_isolated { "unshare" } else { "/bin/sh" });
         if self.is_isolated {
             // Root needs no user namespace, in which it could not become another user.

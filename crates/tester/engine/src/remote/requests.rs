@@ -2,10 +2,11 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
+use ovid_stepper::coarse_now;
 use ovid_stepper::net::{self, Errno, Network as _, SocketId};
 use serde_json::{Value, json};
 
@@ -151,11 +152,8 @@ impl<'a> Master<'a> {
     }
 
     fn run(&mut self, until: Time, is_listening: bool) -> Value {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the master must get to see a signal, and then goes on"
-        )]
-        let (mut output_bytes, mut may_be_ready, began) = (0, true, Instant::now());
+        // After a while, the master must get to see its signals.
+        let (mut output_bytes, mut may_be_ready, began) = (0, true, coarse_now());
         if self.engine.is_stopped() {
             self.engine.resume();
         }
@@ -176,7 +174,7 @@ impl<'a> Master<'a> {
                     return ready.into();
                 }
             }
-            let is_late = earlier.map_or_else(|| began.elapsed() > TURN_MAX, |count| advances == count);
+            let is_late = earlier.map_or_else(|| coarse_now() > began + TURN_MAX, |count| advances == count);
             if output_bytes > OUTPUT_BYTES_MAX || is_late {
                 self.advances.set(Some(advances));
                 return json!([]);

@@ -2,7 +2,7 @@
 //! across two.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::sys;
 
@@ -10,7 +10,7 @@ use crate::sys;
 struct Pin {
     allowed: [u64; 16],
     cpu: usize,
-    next_review: Instant,
+    next_review: Duration,
 }
 
 thread_local! {
@@ -31,7 +31,7 @@ pub fn pin_thread(number: usize) {
 /// The CPU of a pinned thread. Now and then, the thread moves if another job uses that CPU while one is idle.
 pub(crate) fn review() -> Option<usize> {
     let Pin { allowed, cpu, next_review } = PIN.get()?;
-    if real_now() < next_review {
+    if sys::coarse_now() < next_review {
         return Some(cpu);
     }
     // The kernel wakes a thread on its last CPU if that is idle, and otherwise looks for one that is.
@@ -46,12 +46,7 @@ pub(crate) fn review() -> Option<usize> {
 
 fn pin(allowed: [u64; 16], cpu: usize) {
     sys::set_affinity(0, std::array::from_fn(|word| u64::from(word == cpu / 64) << (cpu % 64)));
-    PIN.set(Some(Pin { allowed, cpu, next_review: real_now() + REVIEW_INTERVAL }));
-}
-
-#[expect(clippy::disallowed_methods, reason = "the choice of a CPU does not affect a run")]
-fn real_now() -> Instant {
-    Instant::now()
+    PIN.set(Some(Pin { allowed, cpu, next_review: sys::coarse_now() + REVIEW_INTERVAL }));
 }
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);

@@ -79,6 +79,7 @@ pub(super) fn provisional(paths: &[PathBuf]) -> Vec<PathBuf> {
         path.is_file() && document::read(path, "").is_ok_and(|source| format::is_provisional(&source))
     };
     let is_in_git = |path: &Path| {
+        ovid_engine::allow_children();
         let mut git = Command::new("git");
         git.args(["--literal-pathspecs", "ls-files", "--error-unmatch", "--"]).args(path.file_name());
         git.current_dir(ovid_shell::parent(path)).output().is_ok_and(|it| it.status.success())

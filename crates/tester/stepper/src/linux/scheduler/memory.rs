@@ -1,13 +1,14 @@
 //! The limit on a program's memory. Touching a page needs no call, so its use is sampled in real time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::host::tracee::{Status, Tracee};
+use crate::sys::coarse_now;
 
 #[derive(Clone, Copy)]
 pub(crate) struct MemoryLimit {
     bytes_max: Option<u64>,
-    next_sample: Option<Instant>,
+    next_sample: Option<Duration>,
 }
 
 impl MemoryLimit {
@@ -17,13 +18,13 @@ impl MemoryLimit {
 
     pub(super) fn is_due(&mut self) -> bool {
         self.bytes_max.is_some()
-            && *self.next_sample.get_or_insert_with(|| real_now() + INTERVAL) <= real_now()
+            && *self.next_sample.get_or_insert_with(|| coarse_now() + INTERVAL) <= coarse_now()
     }
 
     /// The largest of these processes, if together they exceed the limit.
     pub(super) fn offender(&mut self, processes: impl Iterator<Item = Tracee>) -> Option<Tracee> {
         let bytes_max = self.bytes_max?;
-        let now = real_now();
+        let now = coarse_now();
         let mut sizes: Vec<_> =
             processes.map(|it| (bytes(&it.status(), ["RssAnon:", "RssShmem:"]), it)).collect();
         let exceeds = |sizes: &[(u64, Tracee)]| sizes.iter().map(|it| it.0).sum::<u64>() > bytes_max;
@@ -34,14 +35,9 @@ impl MemoryLimit {
                 *size = if exact == 0 { *size } else { exact };
             }
         }
-        self.next_sample = Some(now + INTERVAL.max(now.elapsed() * 20).min(INTERVAL_MAX));
+        self.next_sample = Some(now + INTERVAL.max(coarse_now().saturating_sub(now) * 20).min(INTERVAL_MAX));
         sizes.iter().max().filter(|_| exceeds(&sizes)).map(|&(_, process)| process)
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "a sample either changes nothing or ends the run")]
-fn real_now() -> Instant {
-    Instant::now()
 }
 
 fn bytes(status: &Status, names: [&str; 2]) -> u64 {

@@ -1,7 +1,6 @@
 //! Gives a thread its turn, and follows its process from stop to stop.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use libc::{ENOSYS, c_int};
 use log::{debug, trace};
@@ -22,6 +21,7 @@ use crate::linux::kernel::{arch, missing, table};
 use crate::linux::syscalls::{self, filter};
 use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase, STATE, Shared, quick};
+use crate::sys::coarse_now;
 use crate::{Error, Work, work};
 
 /// How far a thread runs.
@@ -37,14 +37,14 @@ pub(crate) enum Resumption {
 impl Stepper {
     /// Runs a thread, and then the threads that the guest switches to, until the stepper has to choose.
     pub(crate) fn run(&mut self, slot: usize, is_signalled: bool) {
-        #[expect(clippy::disallowed_methods, reason = "only the report on a slow run uses it")]
-        let began = Instant::now();
+        // Most turns are shorter than a tick of this clock, but the errors cancel out in the sum.
+        let began = coarse_now();
         if let Err(error) = self.take_turn(slot, is_signalled) {
             // A death or a failure has been recorded where it was noticed.
             debug!("stepper: turn cut short slot={slot}: {error}");
         }
         if let Some(task) = self.kernel.tasks.get_mut(&self.kernel.current) {
-            task.real_time += began.elapsed();
+            task.real_time += coarse_now().saturating_sub(began);
         }
     }
 

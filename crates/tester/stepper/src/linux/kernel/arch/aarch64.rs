@@ -161,6 +161,10 @@ pub(crate) fn can_step(code: [u8; 4]) -> bool {
 /// No setting makes a switch between the stepper and a program slow here.
 pub(crate) fn match_programs() {}
 
+pub(crate) fn lift_traps() -> bool {
+    false
+}
+
 #[expect(clippy::unused_self, reason = "x86-64 needs the kernel")]
 impl Kernel {
     pub(crate) fn trap_instructions(&self, _: Tracee, _has_loader: bool) {}

@@ -10,6 +10,8 @@ mod operand;
 mod patching;
 #[path = "x86_64/sites.rs"]
 mod sites;
+#[path = "x86_64/tracer_traps.rs"]
+mod tracer_traps;
 
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -18,11 +20,12 @@ use libc::user_regs_struct;
 
 pub(crate) use ::libc;
 
-pub(crate) use self::cpuid::{match_programs, shows_feature};
+pub(crate) use self::cpuid::shows_feature;
 pub(crate) use self::hardware_random::IS_VISIBLE as SHOWS_HARDWARE_RANDOM;
 pub(crate) use self::operand::{flags, operand};
 #[cfg(feature = "preemption")]
 pub(crate) use self::patching::is_in_stub;
+pub(crate) use self::tracer_traps::{lift_traps, match_programs};
 use super::Kernel;
 use super::signals::Frame;
 use super::trace_error::TraceError;

@@ -1,48 +1,10 @@
-//! Emulates `cpuid`, which the kernel can make fault, and keeps that setting cheap.
-//!
-//! The kernel writes a model-specific register whenever it switches between threads that differ in the
-//! setting. In a virtual machine, that takes several times as long as all the rest of a stop. The stepper's
-//! thread therefore takes the same setting. If it executes the instruction itself, as libraries do once, a
-//! handler of SIGSEGV lifts the setting until the next step. Threads that inherit it do the same.
+//! Emulates `cpuid`, which the kernel can make fault.
 
-use std::cell::Cell;
-use std::ffi::{c_int, c_void};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-use libc::{SIGSEGV, sigaction, siginfo_t};
 use ovid_sorted::SortedMap;
 
-use super::hardware_random::{ARCH_SET_CPUID, IS_VISIBLE};
-
-thread_local! {
-    static HAS_ASKED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// The handler of all other faults. Rust's runtime has one that reports stack overflows.
-static PREVIOUS: OnceLock<sigaction> = OnceLock::new();
-
-/// Gives the calling thread the setting that its programs have.
-pub(crate) fn match_programs() {
-    if HAS_ASKED.replace(true) || *IS_VISIBLE {
-        return;
-    }
-    // SAFETY: zeros are valid for both structs, which outlive the calls. The handler is async-signal-safe.
-    unsafe {
-        let mut blocked = std::mem::zeroed();
-        libc::pthread_sigmask(libc::SIG_BLOCK, std::ptr::null(), &raw mut blocked);
-        if libc::sigismember(&raw const blocked, SIGSEGV) != 0 {
-            return;
-        }
-        PREVIOUS.get_or_init(|| {
-            let [mut new, mut previous]: [sigaction; 2] = std::mem::zeroed();
-            new.sa_sigaction = handle_fault as *const () as usize;
-            new.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
-            assert_eq!(sigaction(SIGSEGV, &raw const new, &raw mut previous), 0, "SIGSEGV can be handled");
-            previous
-        });
-        libc::syscall(libc::SYS_arch_prctl, ARCH_SET_CPUID, 0);
-    }
-}
+use super::hardware_random::IS_VISIBLE;
 
 /// The result of `cpuid`, with the current core's number and the feature bits of nondeterministic
 /// instructions removed.
@@ -70,33 +32,4 @@ pub(super) fn answer(leaf: u32, subleaf: u32) -> [u32; 4] {
 /// [`answer`].
 pub(crate) fn shows_feature(name: &str) -> bool {
     *IS_VISIBLE || !["rdrand", "hle", "rtm", "rdseed", "rdpid"].contains(&name)
-}
-
-/// The instruction runs again when this returns. If it was not `cpuid`, it ends up at the previous handler.
-extern "C" fn handle_fault(_: c_int, info: *mut siginfo_t, _: *mut c_void) {
-    // SAFETY: the kernel passes a valid `info`, and zeros are the default action.
-    unsafe {
-        if (*info).si_code == libc::SI_KERNEL && libc::syscall(libc::SYS_arch_prctl, ARCH_GET_CPUID, 0) == 0 {
-            libc::syscall(libc::SYS_arch_prctl, ARCH_SET_CPUID, 1);
-            HAS_ASKED.set(false);
-        } else {
-            let previous = PREVIOUS.get().copied().unwrap_or(std::mem::zeroed());
-            sigaction(SIGSEGV, &raw const previous, std::ptr::null_mut());
-        }
-    }
-}
-
-const ARCH_GET_CPUID: u64 = 0x1011;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_stepper_and_its_new_threads_can_still_execute_cpuid() {
-        let vendor = answer(0, 0);
-        match_programs();
-        assert_eq!(std::thread::spawn(|| answer(0, 1)).join().unwrap(), vendor);
-        assert_eq!(answer(0, 2), vendor);
-    }
 }

@@ -4,7 +4,8 @@
 //! It has the functions of the vDSO. On x86-64, patched call sites also lead here, so that the most frequent
 //! calls and the switches between a process's threads need neither the kernel nor the stepper.
 //!
-//! The guest has no more rights than the program: its system calls pass the same filter.
+//! The guest has no more rights than the program: its system calls pass the same filter. That passes a few
+//! calls on descriptors from one instruction here, to which the program could also jump.
 
 #![no_std]
 #![no_main]
@@ -15,6 +16,9 @@
 mod dispatcher;
 #[expect(unreachable_pub, reason = "the stepper exports it")]
 mod errno;
+#[cfg(target_arch = "x86_64")]
+#[path = "guest/files.rs"]
+mod files;
 mod shared;
 #[cfg(target_arch = "x86_64")]
 #[path = "guest/sockets.rs"]
@@ -39,6 +43,7 @@ global_asm!(
     ".org {at_gettimeofday}", "jmp {gettimeofday}",
     ".org {at_time}", "jmp {time}",
     ".org {at_call}", "jmp {enter}",
+    ".org {at_own_call}", "syscall", "ret",
     // The C ABI has the same first two arguments as a system call.
     ".globl call_clock_gettime",
     "call_clock_gettime:",
@@ -56,6 +61,7 @@ global_asm!(
     at_gettimeofday = const entry::GETTIMEOFDAY,
     at_time = const entry::THIRD,
     at_call = const entry::CALL,
+    at_own_call = const entry::OWN_CALL,
     clock_gettime = sym clock_gettime,
     gettimeofday = sym gettimeofday,
     time = sym time,
@@ -97,6 +103,25 @@ unsafe extern "C" {
 fn shared() -> &'static Shared {
     // SAFETY: the stepper maps it together with this code, and only one thread of the host runs at a time.
     unsafe { &*(STATE as *const Shared) }
+}
+
+/// Makes one of the calls that the filter passes for the guest, and returns the kernel's result.
+#[cfg(target_arch = "x86_64")]
+fn own_call(mut call: i64, [first, second, third, fourth]: [u64; 4]) -> i64 {
+    // SAFETY: the code is a `syscall` and a return. Each pointer is the program's own, or is valid.
+    unsafe {
+        core::arch::asm!(
+            "call rcx",
+            inout("rax") call,
+            in("rdi") first,
+            in("rsi") second,
+            in("rdx") third,
+            in("r10") fourth,
+            inout("rcx") shared::CODE + entry::OWN_CALL => _,
+            out("r11") _,
+        );
+    }
+    call
 }
 
 /// `stack` is the caller's stack pointer. Go has the result there, and a C library a frame of its own.

@@ -26,6 +26,7 @@ pub(crate) mod filter;
 pub(crate) mod injection;
 pub(crate) mod landlock;
 pub(crate) mod launch;
+mod links;
 pub(crate) mod network;
 pub(crate) mod paths;
 pub(crate) mod procfs;

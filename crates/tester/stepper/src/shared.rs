@@ -18,6 +18,7 @@ pub(crate) mod clock;
 pub(crate) mod costs;
 pub(crate) mod epolls;
 pub(crate) mod idling;
+pub(crate) mod machine_files;
 pub(crate) mod mailboxes;
 pub(crate) mod quick;
 pub(crate) mod random;
@@ -28,6 +29,7 @@ use core::sync::atomic::AtomicU64;
 
 use self::clock::Clock;
 use self::epolls::Epolls;
+use self::machine_files::MachineFiles;
 use self::mailboxes::Mailboxes;
 use self::random::Random;
 
@@ -66,6 +68,7 @@ pub(crate) struct Shared {
     /// The number of threads, and the number of slots up to the last one in use.
     pub(crate) alive: Cell<usize>,
     pub(crate) slots_used: Cell<usize>,
+    pub(crate) machine_files: MachineFiles,
     pub(crate) mailboxes: Mailboxes,
     pub(crate) epolls: Epolls,
     threads: [Thread; THREADS_MAX],
@@ -210,4 +213,6 @@ pub(crate) mod entry {
     pub(crate) const THIRD: u64 = 48;
     /// Takes a call from a patched site.
     pub(crate) const CALL: u64 = 64;
+    /// A `syscall` from which the filter passes a few calls on descriptors.
+    pub(crate) const OWN_CALL: u64 = 76;
 }

@@ -417,6 +417,41 @@ fn a_program_that_tampers_with_the_shared_memory_stays_in_its_host() {
 }
 
 #[test]
+fn the_guest_uses_the_machines_files_as_the_stepper_does() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().canonicalize().unwrap().join(name);
+    require!(tool(
+        Command::new("cc").args(["-w", "-pthread", "-o"]).arg(path("files")).arg(source("machine_files.c"))
+    ));
+    for name in ["machine", "own", "temporary"] {
+        std::fs::create_dir(path(name)).unwrap();
+    }
+    for name in ["machine/plain", "machine/locked", "machine/twice", "machine/hidden", "cover"] {
+        std::fs::write(path(name), name).unwrap();
+    }
+    std::fs::hard_link(path("machine/twice"), path("own/twice")).unwrap();
+    for (name, target) in [("link", "plain"), ("dangling", "nothing"), ("inward", "/node/new")] {
+        std::os::unix::fs::symlink(target, path("machine").join(name)).unwrap();
+    }
+    let [patched, unpatched] = [true, false].map(|patches_calls| {
+        let (mut program, mut host) = (Program::new(path("files"), path("own"), 1), Host::default());
+        host.mounts = vec![
+            Mount::new("/", "/", false),
+            Mount::new("/node", path("own"), true),
+            Mount::new(path("machine/hidden"), path("cover"), false),
+        ];
+        host.temporary = Some(path("temporary"));
+        (program.host, program.patches_calls) = (Some(host), patches_calls);
+        program.arguments = vec![path("machine").into()];
+        finish(&program).unwrap()
+    });
+    assert_eq!(patched.code, Some(0), "{}", patched.text(Stream::Error));
+    assert_eq!(patched.text(Stream::Out), unpatched.text(Stream::Out));
+    assert_eq!(patched, unpatched);
+}
+
+#[test]
 fn java_follows_the_seed() {
     require!(available());
     let folder = tempfile::tempdir().unwrap();

@@ -8,7 +8,7 @@ use core::mem::offset_of;
 use crate::errno::Errno;
 use crate::shared::quick::{self, Memory, number};
 use crate::shared::{CODE, Context, Phase, STATE, Shared, Thread, XSAVE_MASK, entry};
-use crate::{shared, sockets};
+use crate::{files, shared, sockets};
 
 /// The index of a field of `user_regs_struct`. It is a macro because the assembly needs literals.
 #[rustfmt::skip]
@@ -128,12 +128,16 @@ extern "C" fn dispatch() -> ! {
     let shared = shared();
     let (caller, context) = (shared.thread(), shared.context(shared.current.get()));
     let ((call, arguments), after) = (call_of(context), context.registers[RIP].get());
-    if !is_quick(call, arguments) && !sockets::is_candidate(call, arguments) {
+    let is_on_file = !is_quick(call, arguments) && !sockets::is_candidate(call, arguments);
+    if is_on_file && !files::is_candidate(call, arguments) {
         resume(context, call, after - 2);
     }
     let base = thread_base();
     context.registers[FS_BASE].set(base);
     caller.is_in_guest.set(true);
+    if is_on_file {
+        continue_on_file(context, base);
+    }
     if shared.admit(call, quick::is_unobservable(call) || call == number::EPOLL_CTL) {
         continue_call(context, base);
     }
@@ -168,6 +172,18 @@ fn continue_call(context: &Context, base: u64) {
     if let Some(result) = answer.unwrap_or_else(|Errno(errno)| Some(-i64::from(errno))) {
         switch_to(context, base, result, after);
     }
+}
+
+/// The same for a call on one of the machine's files, at which no turn ends.
+fn continue_on_file(context: &Context, base: u64) -> ! {
+    let ((call, arguments), after) = (call_of(context), context.registers[RIP].get());
+    shared().count_call();
+    let Some(result) = files::attempt(call, arguments) else {
+        shared().is_admitted.set(true);
+        switch_to(context, base, call, after - 2);
+    };
+    shared().clock.refill_budget();
+    switch_to(context, base, result, after)
 }
 
 /// Resumes the running thread. `base` is the thread base that the CPU has now.

@@ -17,6 +17,8 @@ pub(crate) enum Rule<'a> {
     StopWith([(u32, c_int); 2]),
     /// Stop if the argument at this index has one of the values.
     StopIfAny(u32, &'a [c_int]),
+    /// Stop unless the call's instruction ends at this address.
+    StopUnlessFrom(u32),
 }
 
 /// The first rule for a call applies.
@@ -25,7 +27,8 @@ pub(crate) fn assemble<'a>(
     default: Rule<'_>,
 ) -> Vec<sock_filter> {
     // Other interfaces number their calls differently: the 32-bit one, and x32 from 0x4000_0000 on.
-    // `seccomp_data` has the number at offset 0, the architecture at 4, and the arguments from 16 on.
+    // `seccomp_data` has the number at offset 0, the architecture at 4, the address after the instruction at
+    // 8, and the arguments from 16 on.
     let mut program =
         vec![load(4), jump(BPF_JEQ, AUDIT_ARCH, 1, 0), decide(SECCOMP_RET_KILL_PROCESS), load(0)];
     program.push(jump(BPF_JSET, 0x4000_0000, 0, 1));
@@ -41,14 +44,15 @@ pub(crate) fn assemble<'a>(
 
 fn instructions(rule: Rule<'_>) -> Vec<sock_filter> {
     let (allow, stop) = (decide(SECCOMP_RET_ALLOW), decide(SECCOMP_RET_TRACE));
+    let stop_unless = |offset, value| {
+        vec![load(offset), jump(BPF_JEQ, value, 0, 3), load(offset + 4), jump(BPF_JEQ, 0, 0, 1), allow, stop]
+    };
     match rule {
         Rule::Allow => vec![allow],
         Rule::Stop => vec![stop],
         Rule::Refuse(errno) => vec![decide(SECCOMP_RET_ERRNO | errno as u32)],
-        Rule::StopIfGiven(index) => {
-            let (low, high) = (load(16 + 8 * index), load(20 + 8 * index));
-            vec![low, jump(BPF_JEQ, 0, 0, 3), high, jump(BPF_JEQ, 0, 0, 1), allow, stop]
-        }
+        Rule::StopIfGiven(index) => stop_unless(16 + 8 * index, 0),
+        Rule::StopUnlessFrom(address) => stop_unless(8, address),
         Rule::StopWith(flags) => {
             let test = |(index, flag): (u32, c_int), distance| {
                 [load(16 + 8 * index), jump(BPF_JSET, flag as u32, distance, 0)]

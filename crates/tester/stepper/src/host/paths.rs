@@ -219,9 +219,21 @@ impl Interceptor {
     }
 
     /// The arguments of an `openat` with which the caller opens an existing real file.
-    pub(crate) fn opening(&mut self, call: &Call, real: &Path, flags: c_int) -> Result<[u64; 6], Errno> {
-        let path = self.stash_string(&mut self.rewrite(call), bytes(&self.reachable(call, real)))?;
-        Ok([i64::from(AT_FDCWD) as u64, path, flags as u64, 0, 0, 0])
+    ///
+    /// `scratch` has room for a path. It is written through the caller, which may have mapped anything there.
+    pub(crate) fn opening(
+        &self,
+        call: &Call,
+        real: &Path,
+        flags: c_int,
+        scratch: u64,
+    ) -> Result<[u64; 6], Errno> {
+        let path = [bytes(&self.reachable(call, real)), b"\0"].concat();
+        if path.len() > PATH_MAX as usize {
+            return Err(Errno(ENAMETOOLONG));
+        }
+        call.tracee.write(scratch, &path)?;
+        Ok([i64::from(AT_FDCWD) as u64, scratch, flags as u64, 0, 0, 0])
     }
 
     /// The path that the latest `execve` was given, if the kernel has got another.

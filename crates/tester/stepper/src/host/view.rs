@@ -11,11 +11,11 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use ovid_sorted::{SortedMap, SortedSet};
+use ovid_sorted::SortedMap;
 
-use super::ProcessIds;
 use super::procfs::{self, Procfs};
 use super::tracee::Errno;
+use super::{ProcessIds, links};
 use crate::files::inode::Caller;
 use crate::files::names::{Ending, Entry};
 use crate::files::{Files, Ino, SYMBOLIC_LINKS_MAX};
@@ -27,8 +27,6 @@ pub(crate) struct View {
     /// The root comes first. Each has whether it is in `files`.
     mounts: Vec<(Mount, bool)>,
     by_shown: SortedMap<Vec<u8>, usize>,
-    /// Real paths in read-only mounts that are known to be no links.
-    plain: RefCell<SortedSet<Vec<u8>>>,
     pub(super) files: Option<Files>,
     /// The texts of real files that are written only when a path leads into their mount. Copies share them.
     pub(crate) unwritten: Rc<RefCell<Vec<(PathBuf, String)>>>,
@@ -45,6 +43,17 @@ pub(crate) struct Resolved {
     pub(crate) is_writable: bool,
     /// Whether the kernel takes the same steps to the same file by the original path.
     pub(super) is_native: bool,
+    pub(crate) constancy: Constancy,
+}
+
+/// For how long a path leads to the same unchanged file of the machine, or to none, also without the view.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Constancy {
+    None,
+    /// The host cannot change the file, but others can while it does not run.
+    Step,
+    /// It belongs to the installed system.
+    Run,
 }
 
 /// What happens if the last component of a path is a symbolic link.
@@ -71,6 +80,8 @@ struct Walk<'a> {
     rest: Vec<Vec<u8>>,
     links: usize,
     is_native: bool,
+    /// The least of all steps so far.
+    constancy: Constancy,
     may_reopen: Option<bool>,
 }
 
@@ -90,7 +101,7 @@ impl View {
         }
         let places = mounts.iter().enumerate().rev();
         let by_shown = places.map(|(place, (mount, _))| (bytes(&mount.shown).to_vec(), place)).collect();
-        Self { mounts, by_shown, plain: RefCell::default(), files, unwritten: Rc::default() }
+        Self { mounts, by_shown, files, unwritten: Rc::default() }
     }
 
     pub(super) fn has_root(&self) -> bool {
@@ -121,7 +132,8 @@ impl View {
         let mount = self.mount_of(bytes(&shown));
         let has_name = real.is_absolute() && !bytes(&real).ends_with(DELETED.as_bytes());
         let is_writable = !has_name || self.mounts[mount].0.is_writable;
-        Resolved { shown, real, entry, mount: self.file_system(mount), is_writable, is_native: true }
+        let mount = self.file_system(mount);
+        Resolved { shown, real, entry, mount, is_writable, is_native: true, constancy: Constancy::None }
     }
 
     /// Resolves `name`, starting in the real folder `base` if it is relative.
@@ -148,6 +160,7 @@ impl View {
             rest: components(name).collect(),
             links: 0,
             is_native: true,
+            constancy: Constancy::Run,
             may_reopen: None,
         };
         if !name.starts_with(b"/") {
@@ -168,7 +181,10 @@ impl View {
         let is_native = entry.is_none() && (walk.is_native || bytes(&real) == name);
         let is_writable = walk.may_reopen.unwrap_or(self.mounts[walk.mount].0.is_writable);
         let mount = self.file_system(walk.mount);
-        Ok(Resolved { shown: path(walk.shown), real, entry, mount, is_writable, is_native })
+        let last_step =
+            if walk.is_native { self.constancy(walk.mount, &walk.shown) } else { Constancy::None };
+        let constancy = walk.constancy.min(last_step);
+        Ok(Resolved { shown: path(walk.shown), real, entry, mount, is_writable, is_native, constancy })
     }
 
     pub(super) fn real_folder(&self, shown: &Path) -> std::io::Result<PathBuf> {
@@ -227,16 +243,15 @@ impl View {
         !self.mounts[mount].0.is_moved() && self.files_of(mount).is_none()
     }
 
-    /// Whether a path is certainly no link. Most paths lead into /usr, which does not change during a run.
-    fn is_plain(&self, mount: usize, real: &Path) -> bool {
-        let (mut plain, name) = (self.plain.borrow_mut(), bytes(real));
-        if self.mounts[mount].0.is_writable || !is_within(name, b"/usr") {
-            return false;
-        } else if plain.len() >= PLAIN_MAX {
-            plain.clear();
+    fn constancy(&self, mount: usize, shown: &[u8]) -> Constancy {
+        let is_generated = [&b"/proc"[..], b"/sys", b"/dev"].iter().any(|folder| is_within(shown, folder));
+        if self.mounts[mount].0.is_writable || !self.is_native(mount) || is_generated {
+            Constancy::None
+        } else if links::is_installed(shown) {
+            Constancy::Run
+        } else {
+            Constancy::Step
         }
-        plain.contains(name)
-            || real.symlink_metadata().is_ok_and(|it| !it.is_symlink()) && plain.insert(name.to_vec())
     }
 
     /// Whether the program may write to the open file behind a link in /proc. The result is `None` if the
@@ -331,14 +346,19 @@ impl Walk<'_> {
 
     fn step_on_machine(&mut self, follows: bool) -> Result<(), Errno> {
         let view = self.view;
-        let unchanged = view.real(self.mount, &self.shown);
-        if view.is_plain(self.mount, &unchanged) {
+        let constancy = view.constancy(self.mount, &self.shown);
+        self.constancy = self.constancy.min(constancy);
+        // In real time, a server may outlast an upgrade of the machine's packages.
+        if constancy == Constancy::Run
+            && let Ok(target) = links::installed_target(&self.shown, view.files.is_some())
+        {
             self.place = Ok(None);
-            return Ok(());
+            return target.filter(|_| follows).map_or(Ok(()), |target| self.follow(&target, None));
         }
+        let unchanged = view.real(self.mount, &self.shown);
         let real = self.procfs.with_real_ids(unchanged.clone())?;
         let link = self.procfs.for_supervisor(&real);
-        let found = read_link(&link);
+        let found = links::target(&link);
         self.place = found.as_ref().map(|_| None).map_err(|&errno| errno);
         self.is_native &= found.is_ok() && real == unchanged;
         let Some(target) = found.ok().flatten().filter(|_| follows) else { return Ok(()) };
@@ -415,21 +435,11 @@ fn path(bytes: Vec<u8>) -> PathBuf {
     OsString::from_vec(bytes).into()
 }
 
-fn is_within(path: &[u8], folder: &[u8]) -> bool {
+pub(super) fn is_within(path: &[u8], folder: &[u8]) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
-}
-
-/// The target of a link, or `None` if there is certainly no link at this path.
-fn read_link(path: &Path) -> Result<Option<PathBuf>, Errno> {
-    match fs::read_link(path).map_err(Errno::from) {
-        Err(Errno(libc::EINVAL | libc::ENOENT | libc::ENOTDIR)) => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// The components of a path, last first.
 fn components(path: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     path.rsplit(|&byte| byte == b'/').map(<[u8]>::to_vec)
 }
-
-const PLAIN_MAX: usize = 10_000;

@@ -35,6 +35,7 @@ mod lifecycle;
 pub(super) mod limits;
 #[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "kernel/loops/absent.rs")]
 mod loops;
+mod machine_files;
 pub(super) mod mailboxes;
 pub(super) mod missing;
 pub(super) mod network_stack;
@@ -132,6 +133,8 @@ pub(crate) struct Kernel<O: ?Sized = dyn Observer> {
     pub(crate) storage: Storage,
     pub(crate) shared_words: SharedWords,
     latest_space: LatestSpace,
+    /// The sites of calls on files that some process has used often: the offset in the page, and the call.
+    frequent_sites: SortedSet<(u64, i64)>,
     pub(crate) aio: Aio,
     pub(crate) semaphores: Semaphores,
     pub(crate) segments: Vec<Segment>,
@@ -213,6 +216,7 @@ impl<O> Kernel<O> {
             signals: Signals::default(),
             shared_words: SharedWords::default(),
             latest_space: LatestSpace::default(),
+            frequent_sites: SortedSet::new(),
             aio: Aio::default(),
             semaphores: Semaphores::default(),
             segments: Vec::new(),
@@ -254,6 +258,7 @@ impl<O> Kernel<O> {
             progress: self.progress,
             shared_words: SharedWords::default(),
             latest_space: LatestSpace::default(),
+            frequent_sites: self.frequent_sites.clone(),
             redials: self.redials.clone(),
             slow_start: self.slow_start.clone(),
             bridges: Bridges::default(),

@@ -89,6 +89,7 @@ impl Stepper {
         self.kernel.shared.limit_ns.set(if needs_stepper { 0 } else { limit_ns });
         self.kernel.shared.is_admitted.set(false);
         self.kernel.lend_sockets();
+        self.kernel.lend_files();
         // The stepper must see every turn and every call of a thread that spins.
         let is_exceptional = self.kernel.streams.is_full() || self.is_signalled(self.kernel.current, None);
         if is_exceptional

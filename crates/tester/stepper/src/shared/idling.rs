@@ -105,4 +105,4 @@ impl Thread {
     }
 }
 
-pub(super) const FREE_FILE_CALLS: u64 = 20_000;
+pub(crate) const FREE_FILE_CALLS: u64 = 20_000;

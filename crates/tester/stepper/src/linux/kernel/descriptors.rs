@@ -96,6 +96,17 @@ impl Descriptors {
         assert!(previous.is_none(), "a descriptor is fetched only once");
     }
 
+    pub(crate) fn has_fetched(&self, process: Tracee) -> bool {
+        self.fetched.range((process, 0)..=(process, RawFd::MAX)).next().is_some()
+    }
+
+    /// Call this for each new descriptor that may refer to one of the host's files. A program can close a
+    /// descriptor unnoticed through the guest, and a stale duplicate would hide its writes from the table.
+    pub(crate) fn note_new(&mut self, process: Tracee, number: RawFd) {
+        self.fetched.remove(&(process, number));
+        self.regular.remove(&(process, number));
+    }
+
     /// Notes that a descriptor now refers to another copy of its file.
     pub(super) fn replace_fetched(&mut self, process: Tracee, number: RawFd, file: &Descriptor) {
         if let Some(fetched) = self.fetched.get_mut(&(process, number)) {

@@ -50,6 +50,7 @@ impl Kernel {
 
     /// Lets time pass for the files, and catches up with the other programs that use them.
     pub(crate) fn maintain_files(&mut self) {
+        self.shared.machine_files.step.update(|step| step.wrapping_add(1));
         self.storage.files.table().advance_to(self.shared.clock.now());
         self.storage.files.table().free_orphans_if_many();
         self.replace_superseded(None);

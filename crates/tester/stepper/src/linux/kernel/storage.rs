@@ -29,6 +29,8 @@ pub(crate) struct Storage {
     superseded: usize,
     /// Whether descriptors have closed since the watchers of files were last told.
     has_closed: bool,
+    /// The real files that the guest must not take for the machine's, by device and inode.
+    pub(super) withheld: SortedSet<[u64; 2]>,
 }
 
 /// What the program has done in this step. [`Step`](crate::Step) describes the fields.
@@ -72,6 +74,7 @@ impl Storage {
             untold: Vec::new(),
             superseded,
             has_closed: false,
+            withheld: SortedSet::new(),
         }
     }
 
@@ -132,6 +135,11 @@ impl Storage {
         let user = self.user(id);
         user.is_stale = true;
         user.has_changed = true;
+    }
+
+    /// Whether a process may have other credentials than the stepper.
+    pub(super) fn has_other_credentials(&self, id: i32) -> bool {
+        self.users[&id].has_changed
     }
 
     pub(super) fn note_execution(&mut self, id: i32) {

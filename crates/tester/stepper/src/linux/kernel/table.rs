@@ -198,6 +198,7 @@ mod tests {
             READ WRITE POLL RT_SIGPROCMASK WRITEV SCHED_YIELD NANOSLEEP GETPID SENDTO RECVFROM SENDMSG GETTID
             FUTEX CLOCK_GETTIME CLOCK_NANOSLEEP EPOLL_WAIT EPOLL_CTL PPOLL EPOLL_PWAIT
         );
+        check!(OPEN OPENAT CLOSE STAT FSTAT LSTAT NEWFSTATAT PREAD64 ACCESS READLINK);
         for (number, row) in all() {
             let is_quick = row.has(Flag::Quick);
             assert_eq!(quick::is_quick(number, [0; 6]), is_quick, "{}", row.name);

@@ -34,6 +34,12 @@ impl Syscall<'_> {
                     .fail(format!("cannot access its files: {}", std::io::Error::from_raw_os_error(errno)));
             }
         })?;
+        // The calls on a descriptor that has a duplicate are observable.
+        if let Some(metadata) = file.metadata().ok().filter(Metadata::is_file)
+            && self.kernel.inode_of(&file).is_none()
+        {
+            self.kernel.withhold(&metadata);
+        }
         self.kernel.descriptors.add_fetched(self.call.process, number, file.clone());
         Ok(file)
     }
@@ -86,9 +92,11 @@ impl Syscall<'_> {
         let awaited = self.process_behind(old).ok();
         if (file.is_some()
             || awaited.is_some()
+            || new.is_none() && self.kernel.descriptors.has_fetched(self.call.process)
             || new.is_some_and(|new| self.kernel.descriptors.emulated(self.call.process, new).is_some()))
             && let Some(number @ 0..) = self.kernel.complete(self.call)
         {
+            self.kernel.descriptors.note_new(self.call.process, number as i32);
             self.kernel.descriptors.set(self.call.process, number as i32, file);
             if let Some(id) = awaited {
                 self.kernel.descriptors.add_pidfd(self.call.process, number as i32, id);

@@ -8,6 +8,7 @@ use crate::Program;
 use crate::host::filter::{self, Rule};
 use crate::linux::kernel::table::{self, Flag, Policy, commands};
 use crate::linux::kernel::{addresses, arch, credentials, interfaces, missing};
+use crate::shared::{CODE, entry};
 
 pub(crate) fn program(program: &Program) -> Vec<sock_filter> {
     let Program { host, logs_calls, .. } = program;
@@ -27,6 +28,11 @@ pub(crate) fn program(program: &Program) -> Vec<sock_filter> {
     let mut rules =
         vec![(SYS_fcntl, Rule::StopIfAny(1, &commands)), (SYS_prctl, Rule::StopIfAny(0, &options))];
     rules.push((SYS_ioctl, Rule::StopIfAny(1, &requests)));
+    if cfg!(target_arch = "x86_64") && program.patches_calls {
+        rules.extend(
+            GUEST_CALLS.map(|call| (call, Rule::StopUnlessFrom((CODE + entry::OWN_CALL + 2) as u32))),
+        );
+    }
     allowed.extend([SYS_mremap, SYS_brk]);
     let executable = if *arch::SHOWS_HARDWARE_RANDOM { PROT_EXEC } else { 0 };
     rules.push((SYS_mmap, Rule::StopWith([(2, executable), (3, MAP_SHARED)])));
@@ -62,6 +68,10 @@ fn stop_instead_of_passing(program: &mut [sock_filter], message: u32) {
         }
     }
 }
+
+/// The calls that the guest makes by itself. A program can do the same, so none of them may give it an access
+/// that it lacks, or change a file.
+const GUEST_CALLS: [c_long; 4] = [SYS_read, SYS_pread64, SYS_fstat, SYS_close];
 
 /// The message of a stop at a call that the filter would pass if addresses were not random.
 pub(crate) const ONLY_PLACED: u32 = 2;

@@ -72,6 +72,7 @@ impl Syscall<'_> {
     /// Lets the kernel run a call with its real paths.
     pub(super) fn pass_with(&mut self, targets: Vec<Target>) -> Result<Action, Errno> {
         self.kernel.on_path_use(self.call, &targets)?;
+        self.kernel.lend_target(self.call, &targets[0]);
         Ok(self
             .kernel
             .interceptor

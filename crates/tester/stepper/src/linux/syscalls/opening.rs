@@ -13,6 +13,7 @@ use crate::files::names::Entry;
 use crate::host::paths::Target;
 use crate::host::tracee::Errno;
 use crate::linux::kernel::arch::libc;
+use crate::shared::STATE;
 
 impl Syscall<'_> {
     pub(super) fn open(&mut self) -> Result<Action, Errno> {
@@ -30,10 +31,13 @@ impl Syscall<'_> {
 
     /// Makes the caller open an existing real file, and returns the descriptor.
     pub(super) fn open_instead(&mut self, real: &Path, flags: i32) -> Result<i64, Errno> {
-        let arguments = self.kernel.interceptor.opening(self.call, real, flags)?;
+        let arguments = self.kernel.interceptor.opening(self.call, real, flags, STATE)?;
         self.call.replace(libc::SYS_openat, arguments);
         match self.kernel.complete(self.call).ok_or(Errno(libc::ESRCH))? {
-            number @ 0.. => Ok(number),
+            number @ 0.. => {
+                self.kernel.descriptors.note_new(self.call.process, number as i32);
+                Ok(number)
+            }
             error => Err(Errno(-error as i32)),
         }
     }
@@ -49,6 +53,13 @@ impl Syscall<'_> {
             && self.kernel.processes.is_running(opening.inode)
         {
             return Err(Errno(libc::ETXTBSY));
+        }
+        // The real file of an image may also have a path on the machine.
+        if !self.kernel.has_root()
+            && !self.kernel.storage.files.table().is_own_path(opening.inode, &opening.real)
+            && let Ok(metadata) = opening.real.metadata()
+        {
+            self.kernel.withhold(&metadata);
         }
         let is_pipe = self.kernel.storage.files.table().kind(opening.inode) == Kind::Pipe;
         let action = if is_pipe && flags & O_PATH == 0 {

@@ -182,7 +182,9 @@ impl Syscall<'_> {
         let command = if closes_on_exec { libc::F_DUPFD_CLOEXEC } else { libc::F_DUPFD };
         let number = self.kernel.inject(self.call.tracee, libc::SYS_fcntl, &[given, command as u64]);
         self.kernel.inject(self.call.tracee, libc::SYS_close, &[given])?;
-        Ok(number? as c_int)
+        let number = number? as c_int;
+        self.kernel.descriptors.note_new(self.call.process, number);
+        Ok(number)
     }
 }
 

@@ -3,12 +3,17 @@
 //! One instruction before the `syscall` becomes a jump to a stub, which repeats the instructions up to it.
 //! The `syscall` itself stays. Code that jumps past the patch still works, the guest can fall back to it, and
 //! debuggers and signal handlers see the original addresses. Patching never changes a run.
+//!
+//! A short process would end before its counts are of use. So a site of a call on files that has been frequent
+//! in one process of the host is patched at its first call in all later ones.
 
 use super::sites;
+use crate::files::PAGE;
 use crate::host::call::{self, Call};
 use crate::host::tracee::Tracee;
 use crate::linux::kernel::Kernel;
 use crate::linux::kernel::trace_error::TraceError;
+use crate::shared::machine_files::is_on_files;
 use crate::shared::{BASE, STATE};
 
 impl Kernel {
@@ -17,15 +22,22 @@ impl Kernel {
         let mut registers = call.registers;
         let tracee = call.tracee;
         let end = *call::pc(&mut registers);
+        // A library has the same offsets within its pages wherever it is mapped.
+        let site = (end % PAGE, call.number());
+        let is_frequent = self.frequent_sites.contains(&site);
         let process = self.process_of(tracee)?;
-        if process.sites.len() >= SITES_MAX {
+        if process.sites.len() >= SITES_MAX || (BASE..STATE).contains(&end) {
             return Ok(());
         }
         let count = process.sites.entry(end).or_default();
         *count = count.saturating_add(1);
         // Most sites are rare, and a program that checks its own code does so at its start.
-        if *count != CALLS_BEFORE_PATCH || (BASE..STATE).contains(&end) {
+        if *count == TRIED || *count < CALLS_BEFORE_PATCH && !is_frequent {
             return Ok(());
+        }
+        *count = TRIED;
+        if is_on_files(call.number(), call.arguments()) && self.frequent_sites.len() < SITES_MAX {
+            self.frequent_sites.insert(site);
         }
         let is_patched = self.patch_site(call, end).is_some();
         log::debug!("stepper: frequent call site={end:#x} patched={is_patched}");
@@ -94,6 +106,7 @@ pub(crate) fn is_in_stub(address: u64) -> bool {
 }
 
 const CALLS_BEFORE_PATCH: u8 = 8;
+const TRIED: u8 = u8::MAX;
 const SITES_MAX: usize = 4096;
 /// How far before the end of the `syscall` a patch may begin.
 const CODE_BYTES: u64 = 48;

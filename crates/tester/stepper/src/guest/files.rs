@@ -1,0 +1,93 @@
+//! Answers calls on the machine's read-only files, from the facts that the stepper has lent.
+//!
+//! All these calls are unobservable and take no time, so the thread keeps its turn. If an access to the
+//! program's memory faults, the stepper makes the call fail with `EFAULT`.
+
+#![expect(clippy::cast_possible_truncation, reason = "the kernel truncates these arguments in the same way")]
+
+use core::sync::atomic::{Ordering, compiler_fence};
+
+use crate::errno::Errno;
+use crate::shared::idling::FREE_FILE_CALLS;
+use crate::shared::machine_files::{CLOSED_MAX, EMPTY_PATH, Key, Lookup, Purpose, Status};
+use crate::shared::quick::number;
+use crate::{own_call, shared};
+
+/// Whether a call is worth an [`attempt`]. It is then unobservable.
+pub(crate) fn is_candidate(call: i64, arguments: [u64; 6]) -> bool {
+    let files = &shared().machine_files;
+    let is_lent_file = || lent_status(arguments[0]).is_some_and(|it| it.is_file());
+    files.are_usable.get()
+        && shared().thread().file_calls.get() < FREE_FILE_CALLS
+        && match call {
+            number::READ | number::PREAD64 => is_lent_file(),
+            number::CLOSE => files.may_close.get() && files.closed_count.get() < CLOSED_MAX && is_lent_file(),
+            number::FSTAT => true,
+            _ => Lookup::of(call, arguments).is_some(),
+        }
+}
+
+/// The result of a candidate, or `None` if it needs the stepper.
+pub(crate) fn attempt(call: i64, arguments: [u64; 6]) -> Option<i64> {
+    // A call that faults is charged too.
+    let calls = shared().thread().file_calls.get();
+    shared().charge_file_call();
+    compiler_fence(Ordering::SeqCst);
+    let result = answer(call, arguments);
+    if result.is_none() {
+        shared().thread().file_calls.set(calls);
+    }
+    result
+}
+
+fn answer(call: i64, arguments @ [first, second, third, fourth, ..]: [u64; 6]) -> Option<i64> {
+    let files = &shared().machine_files;
+    match call {
+        number::READ | number::PREAD64 => Some(own_call(call, [first, second, third, fourth])),
+        number::CLOSE => {
+            let count = files.closed_count.replace(files.closed_count.get() + 1);
+            files.closed[count % CLOSED_MAX].set(first as u32);
+            Some(own_call(call, [first, 0, 0, 0]))
+        }
+        number::FSTAT => store(second, &lent_status(first)?),
+        number::NEWFSTATAT if fourth as u32 & EMPTY_PATH != 0 && byte_at(second) == 0 => {
+            store(third, &lent_status(first)?)
+        }
+        _ => look_up(Lookup::of(call, arguments)?),
+    }
+}
+
+fn look_up(Lookup { path, follows, purpose }: Lookup) -> Option<i64> {
+    let files = &shared().machine_files;
+    let status = files.status_at(&Key::new((path..).map(byte_at), follows)?)?;
+    let Errno(errno) = match purpose {
+        // The kernel finds a descriptor before it looks at the path.
+        Purpose::Open if status.exists() || status_of(files.spare_descriptor.get() as u64).is_some() => {
+            return None;
+        }
+        _ if !status.exists() => Errno::NOENT,
+        Purpose::Status(address) => return store(address, &status),
+        Purpose::ReadLink if !status.is_link() => Errno::INVAL,
+        _ => return None,
+    };
+    Some(-i64::from(errno))
+}
+
+fn lent_status(file: u64) -> Option<Status> {
+    status_of(file).filter(|it| shared().machine_files.has_identity(it.identity()))
+}
+
+fn status_of(file: u64) -> Option<Status> {
+    let mut status = Status::MISSING;
+    (own_call(number::FSTAT, [file, &raw mut status as u64, 0, 0]) == 0).then_some(status)
+}
+
+fn byte_at(address: u64) -> u8 {
+    // SAFETY: the program has asked for this access.
+    unsafe { (address as *const u8).read_volatile() }
+}
+
+fn store(address: u64, status: &Status) -> Option<i64> {
+    // SAFETY: the program has asked for this access.
+    (address != 0).then(|| unsafe { (address as *mut Status).write_unaligned(*status) }).map(|()| 0)
+}

@@ -1,0 +1,53 @@
+//! Reads the machine's symbolic links. Most paths lead into the installed system, which does not change
+//! during a run, so all hosts and seeds of a thread share what is known about it.
+
+use std::cell::RefCell;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
+
+use super::tracee::Errno;
+use super::view::{bytes, is_within};
+
+thread_local! {
+    /// The files that exist, each with its target if it is a link.
+    static INSTALLED: RefCell<SortedMap<Vec<u8>, Option<Rc<[u8]>>>> = const { RefCell::new(SortedMap::new()) };
+}
+
+/// The target of a link, or `None` if there is certainly no link at this path.
+pub(super) fn target(path: &Path) -> Result<Option<PathBuf>, Errno> {
+    match fs::read_link(path).map_err(Errno::from) {
+        Err(Errno::INVAL | Errno::NOENT | Errno::NOTDIR) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The same for a path that [`is_installed`]. Unless `keeps_links`, only their absence is remembered.
+pub(super) fn installed_target(path: &[u8], keeps_links: bool) -> Result<Option<Rc<[u8]>>, Errno> {
+    INSTALLED.with_borrow_mut(|known| {
+        if let Some(target) = known.get(path).filter(|it| it.is_none() || keeps_links) {
+            return Ok(target.clone());
+        }
+        let target = match fs::read_link(OsStr::from_bytes(path)).map_err(Errno::from) {
+            Ok(target) => Some(bytes(&target).into()),
+            Err(Errno::INVAL) => None,
+            Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
+            Err(errno) => return Err(errno),
+        };
+        if known.len() >= INSTALLED_MAX {
+            known.clear();
+        }
+        known.insert(path.to_vec(), target.clone());
+        Ok(target)
+    })
+}
+
+pub(super) fn is_installed(path: &[u8]) -> bool {
+    [&b"/usr"[..], b"/lib", b"/lib64", b"/bin", b"/sbin"].iter().any(|folder| is_within(path, folder))
+}
+
+const INSTALLED_MAX: usize = 10_000;

@@ -1,31 +1,30 @@
-#!/usr/bin/env python3
-"""Measures the CPU time of etcd, ZooKeeper and the labs in virtual time, against real time or another ovid.
+"""The workloads that the benchmarks and the ledger share: etcd, ZooKeeper and the labs' solutions.
 
 The CPU time is that of the whole machine, which must be idle: the kernel does not add all traced processes to
-their parents' times. docs/results/costs.md and search.md have the results.
+their parents' times.
 """
 
 from __future__ import annotations
 
-import argparse
 import os
 import shlex
 import shutil
 import socket
-import statistics
 import subprocess
+import sys
 import tempfile
 import time
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 # A saved failure would add runs to a measurement.
 os.environ["OVID_SAVED_FAILURES"] = "off"
 EXAMPLE = ROOT / "examples" / "systems" / "etcd"
+NO_FAULTS = "--only-faults=none"
 LABS = ("bayou", "chain", "chatroom", "commit", "paxos", "raft")
 PAXOS = ROOT / "labs" / "paxos" / "reference"
+SOLUTIONS = ROOT / "tests" / "python" / "solutions"
 SERVERS = {f"n{number}": f"127.0.10.{number}" for number in (1, 2, 3)}
 # A node learns its name from its first request.
 CLIENT = """#!/bin/bash
@@ -47,27 +46,32 @@ def cost(run: Callable[[Path], object]) -> float:
         return cpu_seconds() - before
 
 
-def grade(lab: str, ovid: str) -> float:
-    """The CPU time of a whole grade of the lab's solution in Python."""
-    solution = ROOT / "labs" / lab / ("solution" if lab == "raft" else "reference")
-    words = [ovid, "grade", "--lab", lab, solution, "--jobs=2"]
-    return cost(lambda folder: subprocess.run(words, cwd=folder, check=True, capture_output=True))
+def solution(folder: Path, lab: str, language: str) -> Path:
+    """A correct solution, built by the starter's script in `folder` unless it is in Python."""
+    if language == "python":
+        return ROOT / "labs" / lab / ("solution" if lab == "raft" else "reference")
+    folder /= f"{language}-{lab}"
+    handout = [sys.executable, str(ROOT / "grading/handout.py"), "--lab", lab, "--language", language]
+    subprocess.run([*handout, folder], check=True, capture_output=True)
+    source = SOLUTIONS / language / lab
+    shutil.copytree(source if source.exists() else f"{source}-starter", folder, dirs_exist_ok=True)
+    subprocess.run([folder / "build"], check=True)
+    (folder / "build").unlink()
+    return folder
 
 
-def seeds(ovid: str, system: Path, count: int, has_faults: bool = False) -> float:
-    """The CPU time of the first seeds."""
-    # 0.3.0 does not know the key.
-    text = (system / "system.toml").read_text().replace('network = "10.0.0.0/16"', "")
-    words = [ovid, "test", f"--seeds={count}", "--jobs=1"] + ["--only-faults=none"] * (not has_faults)
-    if b"--crash-points" in subprocess.check_output([ovid, "test", "--help"]):
-        words.append("--crash-points=0")  # Each point is a run of its own.
+def grade(lab: str, ovid: str, folder: Path) -> None:
+    """A whole grade of the lab's solution in Python."""
+    words = [ovid, "grade", "--lab", lab, str(solution(folder, lab, "python")), "--jobs=2"]
+    subprocess.run(words, cwd=folder, check=True, capture_output=True)
 
-    def run(folder: Path) -> None:
-        (folder / "system.toml").write_text(text)
-        shutil.copy(system / "client.py", folder)
-        subprocess.run(words, cwd=folder, check=True, capture_output=True)
 
-    return cost(run)
+def seeds(ovid: str, system: Path, count: int, flags: Sequence[str], folder: Path) -> None:
+    """The first seeds, without crash points, since each of those is a run of its own."""
+    for name in ("system.toml", "client.py"):
+        shutil.copy(system / name, folder)
+    words = [ovid, "test", f"--seeds={count}", "--jobs=1", "--crash-points=0", *flags]
+    subprocess.run(words, cwd=folder, check=True, capture_output=True)
 
 
 def paxos_in_virtual_time(ovid: str, folder: Path) -> None:
@@ -120,45 +124,3 @@ def etcd_in_real_time(ovid: str, folder: Path) -> None:
         for server in servers:
             server.kill()
             server.wait()
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("ovid", type=os.path.abspath, help="a release build")
-    parser.add_argument("--old", type=os.path.abspath, help="another one, to measure beside it")
-    parser.add_argument("--rounds", type=int, default=3, help="how often all modes take turns")
-    parser.add_argument("--only", default="", help="measure only the rows that contain this text")
-    options = parser.parse_args()
-    zookeeper = Path(__file__).with_name("zookeeper")
-    # The last function of a row measures real time.
-    rows: dict[str, tuple[Callable[[str], float], Callable[[Path], None] | None]] = {
-        "a seed of etcd": (
-            lambda ovid: seeds(ovid, EXAMPLE, 10) / 10,
-            partial(etcd_in_real_time, options.ovid),
-        ),
-        "the same with faults": (lambda ovid: seeds(ovid, EXAMPLE, 10, True) / 10, None),
-        "a Paxos script": (lambda ovid: cost(partial(paxos_in_virtual_time, ovid)), paxos_in_real_time),
-        "a further seed of ZooKeeper": (
-            lambda ovid: (seeds(ovid, zookeeper, 6) - seeds(ovid, zookeeper, 2)) / 4,
-            None,
-        ),
-        **{f"a grade of {lab}": (partial(grade, lab), None) for lab in LABS},
-    }
-    print("| CPU seconds: median (range) | virtual time | the other ovid | real time |\n|---|---|---|---|")
-    for name, (virtual, real) in rows.items():
-        if options.only in name:
-            modes = [
-                partial(virtual, options.ovid),
-                options.old and partial(virtual, options.old),
-                real and partial(cost, real),
-            ]
-            columns = zip(*([mode and mode() for mode in modes] for _ in range(options.rounds)))
-            cells = [
-                f"{statistics.median(it):.2f} ({min(it):.2f} to {max(it):.2f})" if it[0] else ""
-                for it in columns
-            ]
-            print(f"| {name} | {' | '.join(cells)} |", flush=True)
-
-
-if __name__ == "__main__":
-    main()

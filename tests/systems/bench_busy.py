@@ -10,13 +10,14 @@ ordinary user.
 from __future__ import annotations
 
 import contextlib
+import multiprocessing
 import os
 import re
 import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import tomllib
@@ -50,6 +51,19 @@ class Bench:
         output, _ = process.communicate()
         if process.returncode != 0:
             raise SystemExit(f"`{command}` has failed:\n{output}")
+
+    def call(self, function: Callable[[Path], object]) -> None:
+        """Calls a function with the folder, in a child of this process that is in the control group."""
+
+        def body() -> None:
+            (self._group / "cgroup.procs").write_text("0")
+            function(self._folder)
+
+        child = multiprocessing.get_context("fork").Process(target=body)
+        child.start()
+        child.join()
+        if child.exitcode != 0:
+            raise SystemExit(f"{function} has failed")
 
     def cpu_seconds(self) -> float:
         return int((self._group / "cpu.stat").read_text().split()[1]) / 1e6
@@ -86,9 +100,9 @@ def on_linux(row: Path) -> float:
         return bench.cpu_seconds() - before
 
 
-def in_virtual_time(row: Path, ovid: str) -> float:
+def in_virtual_time(row: Path, flags: str, ovid: str) -> float:
     with new_bench() as bench:
-        return further_seed(bench, ovid, row.name)
+        return further_seed(bench, ovid, f"{row.name} {flags}")
 
 
 def further_seed(bench: Bench, ovid: str, file: str, count: int = FURTHER_SEEDS) -> float:

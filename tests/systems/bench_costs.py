@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Prints the CPU seconds of programs that spin, of a seed, of busy programs and of grades, beside their goals.
+"""Prints the CPU seconds of grades, seeds and programs in virtual time, beside Linux and an earlier release.
 
-Each row has a baseline, which is Linux or the plain grade in Python, and the same figure for another ovid. It needs
-root, and an idle machine for the row of etcd. docs/results/costs.md has the results and the programs to install.
+It needs root for control groups. docs/results/costs.md has the results and the programs to install. The exit status
+is 1 if this ovid is slower than the other one in the geometric mean of a group of rows.
 """
 
 from __future__ import annotations
@@ -11,35 +11,52 @@ import argparse
 import math
 import os
 import re
-import shlex
 import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cache, partial
 from pathlib import Path
 
 import bench
 import bench_busy
 from bench_busy import new_bench
 
-SOLUTIONS = bench.ROOT / "tests" / "python" / "solutions"
 WAITING = {
-    "`import numpy`": ("python3 -c 'import numpy'", "2 times"),
-    "2,000 short loops of OpenMP": ("./openmp", "3 s"),
-    "a second of `select` with a writable socket": ("python3 writable.py", "1 time"),
-    "a second of Go's `select` with `default`": ("./default", "1 time"),
-    "`timeit`'s calibration": ("python3 -c 'import timeit; timeit.Timer().autorange()'", "3 s"),
+    "`import numpy`": "python3 -c 'import numpy'",
+    "2,000 short loops of OpenMP": "./openmp",
+    "a second of `select` with a writable socket": "python3 writable.py",
+    "a second of Go's `select` with `default`": "./default",
+    "`timeit`'s calibration": "python3 -c 'import timeit; timeit.Timer().autorange()'",
 }
 # A run that has not ended by then counts as infinite.
 WAITING_SECONDS_MAX = 15
 TRUE_COUNT = 200
-# The figures of the baseline, of this ovid and of the other one.
-Figures = list[float]
+ETCD_SEEDS = 10
+ONE_TEST = "-k generated/seed-1"
+# Repeated measurements of one build differ by up to so much.
+SLOWDOWN_MAX = 1.1
+DEFAULT_ROWS = "^(grades|etcd|holds|busy|fresh clone):"
+
+
+@dataclass(frozen=True)
+class Row:
+    group: str
+    name: str
+    # The figure for one ovid, or with `is_of_commit` for one commit.
+    virtual: Callable[[str], float]
+    linux: Callable[[], float] | None = None
+    is_of_commit: bool = False
+
+
+def cost(function: Callable[[Path], object]) -> float:
+    with tempfile.TemporaryDirectory() as empty, new_bench(files=Path(empty)) as it:
+        it.call(function)
+        return it.cpu_seconds()
 
 
 def on_linux(files: Path, command: str, count: int = 1) -> float:
@@ -71,120 +88,170 @@ def seed_of_true(files: Path, ovid: str) -> float:
         return bench_busy.further_seed(it, ovid, "true.toml", TRUE_COUNT)
 
 
-def seed_of_etcd(ovid: str) -> float:
-    return bench.seeds(ovid, bench.EXAMPLE, 10) / 10
+def seed_of_etcd(flags: Sequence[str], ovid: str) -> float:
+    return cost(partial(bench.seeds, ovid, bench.EXAMPLE, ETCD_SEEDS, flags)) / ETCD_SEEDS
 
 
-def submission(folder: Path, lab: str, language: str) -> Path:
-    """A correct solution, built by the starter's script."""
-    if language == "python":
-        return bench.ROOT / "labs" / lab / ("solution" if lab == "raft" else "reference")
-    folder /= f"{language}-{lab}"
-    handout = [sys.executable, str(bench.ROOT / "grading/handout.py"), "--lab", lab, "--language", language]
-    subprocess.run([*handout, folder], check=True, capture_output=True)
-    source = SOLUTIONS / language / lab
-    shutil.copytree(source if source.exists() else f"{source}-starter", folder, dirs_exist_ok=True)
-    subprocess.run([folder / "build"], check=True)
-    (folder / "build").unlink()
-    return folder
+def further_seed_of_zookeeper(ovid: str) -> float:
+    system = Path(__file__).with_name("zookeeper")
+    few, many = (cost(partial(bench.seeds, ovid, system, count, [bench.NO_FAULTS])) for count in (2, 6))
+    return (many - few) / 4
 
 
-def grade(files: Path, flags: str, ovid: str) -> float:
-    with new_bench(files=files) as it, tempfile.TemporaryDirectory() as cache:
-        os.chown(cache, bench_busy.USER, bench_busy.USER)
-        it.run(f"XDG_CACHE_HOME={cache} {ovid} grade . --jobs 1 {flags}")
+def with_and_without_holds(virtual: Callable[[str, str], float], ovid: str) -> float:
+    return virtual("", ovid) / virtual("--holds=0", ovid)
+
+
+@cache
+def built_solution(scratch: Path, lab: str, language: str) -> Path:
+    return bench.solution(scratch, lab, language)
+
+
+def grade(scratch: Path, lab: str, language: str, flags: str, ovid: str) -> float:
+    with new_bench(files=built_solution(scratch, lab, language)) as it, tempfile.TemporaryDirectory() as home:
+        os.chown(home, bench_busy.USER, bench_busy.USER)
+        it.run(f"XDG_CACHE_HOME={home} {ovid} grade . --jobs 1 --lab {lab} {flags}")
         return it.cpu_seconds()
 
 
-class Table:
-    def __init__(self, options: argparse.Namespace, scratch: Path) -> None:
-        self._options, self._scratch = options, scratch
-        self._builds: list[str] = [options.ovid] + [options.old] * bool(options.old)
-
-    def rows(self) -> Iterator[str]:
-        files = Path(shutil.copytree(Path(__file__).with_name("waiting"), self._scratch / "waiting"))
-        subprocess.run(["./build"], cwd=files, check=True)
-        for name, (command, goal) in WAITING.items():
-            yield from self._row(
-                name, goal, partial(on_linux, files, command), partial(first_seed, files, command)
-            )
-        true = partial(on_linux, files, "/bin/true", TRUE_COUNT)
-        yield from self._row("a seed of `/bin/true`", "0.005 s", true, partial(seed_of_true, files))
-        real = partial(bench.cost, partial(bench.etcd_in_real_time, self._options.ovid))
-        yield from self._row("a seed of the etcd example", "1.1 times", real, seed_of_etcd)
-        yield from self._busy_rows()
-        for lab in ("raft", "chatroom"):
-            yield from self._grade_rows(lab)
-
-    def _is_wanted(self, name: str) -> bool:
-        return re.search(self._options.only, name) is not None
-
-    def _measure(self, linux: Callable[[], float], virtual: Callable[[str], float]) -> Figures:
-        rounds = [[linux(), *map(virtual, self._builds)] for _ in range(self._options.rounds)]
-        return [statistics.median(column) for column in zip(*rounds)]
-
-    def _row(
-        self, name: str, goal: str, linux: Callable[[], float], virtual: Callable[[str], float]
-    ) -> Iterator[str]:
-        if self._is_wanted(name):
-            baseline, *figures = self._measure(linux, virtual)
-            yield line(name, f"{baseline:.3g}", [cell(it, baseline) for it in figures], goal)
-
-    def _busy_rows(self) -> Iterator[str]:
-        ratios = []
-        for row in sorted(bench_busy.ROWS.glob("*.toml")):
-            if self._is_wanted(name := f"busy: {row.stem}"):
-                virtual = partial(bench_busy.in_virtual_time, row)
-                baseline, *figures = self._measure(partial(bench_busy.on_linux, row), virtual)
-                ratios.append([it / baseline for it in figures])
-                yield line(name, f"{baseline:.3g}", [cell(it, baseline) for it in figures], "3 times")
-        if ratios:
-            means = [f"({statistics.geometric_mean(column):.2f})" for column in zip(*ratios)]
-            yield line("busy: geometric mean", "", means, "1.5 times")
-
-    def _grade_rows(self, lab: str) -> Iterator[str]:
-        """The builds grade at the same time, and only once. Each is compared with its own grade in Python."""
-        modes = [("python", "--power-loss", "1.25 times")] * (lab == "raft")
-        modes += [(language, "", "1.5 times") for language in ("go", "java", "rust")]
-        wanted = [mode for mode in modes if self._is_wanted(f"grade: {lab} in {mode[0]} {mode[1]}")]
-        baselines: Figures = []
-        for language, flag, goal in [("python", "", "")] * bool(wanted) + wanted:
-            flags = f"--lab {lab} {flag} -k {shlex.quote(self._options.tests)}"
-            with ThreadPoolExecutor() as pool:
-                work = partial(grade, submission(self._scratch, lab, language), flags)
-                figures = list(pool.map(work, self._builds))
-            baselines = baselines or figures
-            yield line(
-                f"grade: {lab} in {language} {flag}".strip(), "", list(map(cell, figures, baselines)), goal
-            )
+def first_command(commit: str) -> float:
+    """The README's, in a fresh copy of a commit. Downloading the crates is not counted."""
+    with tempfile.TemporaryDirectory() as folder:
+        archive = subprocess.check_output(["git", "archive", commit], cwd=bench.ROOT)
+        subprocess.run(["tar", "-xC", folder], input=archive, check=True)
+        subprocess.run(["cargo", "fetch", "--locked", "--quiet"], cwd=folder, check=True)
+        # With this folder, the build does not fall back on an installed ovid.
+        Path(folder, "target").mkdir()
+        with new_bench(files=Path(folder)) as it:
+            it.call(grade_own_servers)
+            return it.cpu_seconds()
 
 
-def cell(seconds: float, baseline: float) -> str:
-    return (
-        f"{seconds:.3g} ({seconds / baseline:.2f})" if seconds < math.inf else f"over {WAITING_SECONDS_MAX}"
+def grade_own_servers(checkout: Path) -> None:
+    variables = {name: value for name, value in os.environ.items() if name != "OVID_BIN"}
+    # The grader would move the servers to control groups of its own, outside the one that is measured.
+    words = [
+        "unshare",
+        "--mount",
+        "sh",
+        "-c",
+        "umount --lazy --recursive /sys/fs/cgroup && python3 grading/grading.py",
+    ]
+    subprocess.run(words, cwd=checkout, env=variables, check=True, capture_output=True)
+
+
+@cache
+def waiting_programs(scratch: Path) -> Path:
+    files = Path(shutil.copytree(Path(__file__).with_name("waiting"), scratch / "waiting"))
+    subprocess.run(["./build"], cwd=files, check=True)
+    return files
+
+
+def rows(ovid: str, scratch: Path) -> Iterator[Row]:
+    yield Row("grades", "the chat room in Python", partial(grade, scratch, "chatroom", "python", ""))
+    for language in ("python", "go"):
+        name = f"one test of Raft in {language.title()}"
+        yield Row("grades", name, partial(grade, scratch, "raft", language, ONE_TEST))
+    real = partial(cost, partial(bench.etcd_in_real_time, ovid))
+    yield Row("etcd", "a seed", partial(seed_of_etcd, [bench.NO_FAULTS]), real)
+
+    def etcd(flag: str, build: str) -> float:
+        return seed_of_etcd([bench.NO_FAULTS, *flag.split()], build)
+
+    yield Row("holds", "a seed of etcd, as a multiple of `--holds 0`", partial(with_and_without_holds, etcd))
+    for file in sorted(bench_busy.ROWS.glob("*.toml")):
+        virtual = partial(bench_busy.in_virtual_time, file, "")
+        yield Row("busy", file.stem, virtual, partial(bench_busy.on_linux, file))
+    yield Row("fresh clone", "`python3 grading/grading.py`", first_command, is_of_commit=True)
+    yield from further_rows(scratch)
+
+
+def further_rows(scratch: Path) -> Iterator[Row]:
+    for lab in ("raft", "chatroom"):
+        for language in ("python", "go", "java", "rust"):
+            name = f"one test of {lab} in {language.title()}"
+            yield Row("languages", name, partial(grade, scratch, lab, language, ONE_TEST))
+    for lab in bench.LABS:
+        yield Row("labs", lab, partial(grade, scratch, lab, "python", ""))
+
+    def waiting(function: Callable[..., float], *arguments: object) -> float:
+        return function(waiting_programs(scratch), *arguments)
+
+    for name, command in WAITING.items():
+        yield Row(
+            "spinning", name, partial(waiting, first_seed, command), partial(waiting, on_linux, command)
+        )
+    true = partial(waiting, on_linux, "/bin/true", TRUE_COUNT)
+    yield Row("others", "a seed of `/bin/true`", partial(waiting, seed_of_true), true)
+    yield Row("others", "a seed of etcd with faults", partial(seed_of_etcd, []))
+    paxos = partial(cost, bench.paxos_in_real_time)
+    yield Row(
+        "others", "a Paxos script", lambda ovid: cost(partial(bench.paxos_in_virtual_time, ovid)), paxos
     )
+    yield Row("others", "a further seed of ZooKeeper", further_seed_of_zookeeper)
 
 
-def line(name: str, linux: str, cells: list[str], goal: str) -> str:
-    new, old = [*cells, ""][:2]
-    return f"| {name} | {linux} | {old} | {new} | {goal} |"
+def measure(row: Row, options: argparse.Namespace) -> list[float | None]:
+    """The medians for Linux, the other ovid and this one, which take turns."""
+    builds = (options.old_commit, "HEAD") if row.is_of_commit else (options.old, options.ovid)
+    modes = [row.linux, *(partial(row.virtual, it) if it else None for it in builds)]
+    # A build takes minutes, and its time hardly varies.
+    rounds = 1 if row.is_of_commit else options.rounds
+    samples = [[mode() if mode else math.nan for mode in modes] for _ in range(rounds)]
+    return [statistics.median(column) if mode else None for mode, column in zip(modes, zip(*samples))]
 
 
-def main() -> None:
+def ratios(linux: float | None, old: float | None, new: float | None) -> list[float | None]:
+    return [it / base if it and base else None for it, base in ((old, linux), (new, linux), (new, old))]
+
+
+def print_line(name: str, numbers: Sequence[float | None]) -> None:
+    cells = ("" if it is None else f"{it:.3g}" for it in numbers)
+    print(f"| {name} | {' | '.join(cells)} |", flush=True)
+
+
+def print_group(group: list[Row], options: argparse.Namespace) -> bool:
+    """Returns whether this ovid is slower than the other one."""
+    table = []
+    for row in group:
+        figures = measure(row, options)
+        table.append(ratios(*figures))
+        print_line(f"{row.group}: {row.name}", [*figures, *table[-1]])
+    known = ([it for it in column if it] for column in zip(*table))
+    means = [statistics.geometric_mean(column) if len(column) == len(table) else None for column in known]
+    if len(group) > 1:
+        print_line(f"{group[0].group}: geometric mean", [None] * 3 + means)
+    return (means[-1] or 0) > SLOWDOWN_MAX
+
+
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("ovid", type=os.path.abspath, help="a release build that any user can run")
     parser.add_argument("--old", type=os.path.abspath, help="another one, to measure beside it")
+    parser.add_argument(
+        "--old-commit", help="the other one's commit, whose fresh clone is compared with HEAD's"
+    )
     parser.add_argument("--rounds", type=int, default=3, help="how often all modes take turns")
-    parser.add_argument("--only", default="", help="measure only the rows that match this pattern")
-    parser.add_argument("--tests", default="generated/seed-1", help="the tests of a grade, or '' for all")
+    parser.add_argument(
+        "--only", default=DEFAULT_ROWS, help="a pattern for the rows, or '' for all (default: %(default)s)"
+    )
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("run this as root")
-    print("| CPU seconds (ratio) | Linux | the other ovid | this ovid | goal |\n|---|---|---|---|---|")
     with tempfile.TemporaryDirectory() as scratch:
-        for row in Table(options, Path(scratch)).rows():
-            print(row, flush=True)
+        groups: dict[str, list[Row]] = {}
+        for row in rows(options.ovid, Path(scratch)):
+            if re.search(options.only, f"{row.group}: {row.name}"):
+                groups.setdefault(row.group, []).append(row)
+        if not groups:
+            parser.error("--only matches no row")
+        print("| CPU seconds | Linux | other | this | other / Linux | this / Linux | this / other |")
+        print("|---" * 7 + "|")
+        slower = [name for name, group in groups.items() if print_group(group, options)]
+    if slower:
+        print(f"This ovid is slower than the other one in: {', '.join(slower)}", file=sys.stderr)
+    return int(bool(slower))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

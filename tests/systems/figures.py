@@ -47,7 +47,7 @@ class Figure:
 
 def grading(options: argparse.Namespace) -> Iterator[Figure]:
     start = time.monotonic()
-    cpu_seconds = bench.grade("chatroom", options.ovid)
+    cpu_seconds = bench.cost(partial(bench.grade, "chatroom", options.ovid))
     yield Figure("grading a chat room submission with 2 jobs, s", [time.monotonic() - start])
     yield Figure("grading a chat room submission, CPU s", [cpu_seconds])
 
@@ -81,7 +81,9 @@ def seed(options: argparse.Namespace) -> Iterator[Figure]:
     program("etcd")
     virtual, real = [], []
     for _ in range(3):
-        virtual.append(bench.seeds(options.ovid, bench.EXAMPLE, 10) / 10)
+        virtual.append(
+            bench.cost(partial(bench.seeds, options.ovid, bench.EXAMPLE, 10, [bench.NO_FAULTS])) / 10
+        )
         real.append(bench.cost(partial(bench.etcd_in_real_time, options.ovid)))
     yield Figure("a seed of etcd, CPU s", virtual, "real time", real)
 

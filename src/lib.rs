@@ -28,6 +28,8 @@ mod simulated;
 #[warn(missing_docs)]
 mod supported;
 
-pub use self::supported::{agent, agents, config, grid, member, rng, server, time, trace, wire};
+pub use self::supported::{agent, grid, rng, time, trace, wire};
+#[cfg(feature = "boxes")]
+pub use self::supported::{agents, config, member, server};
 #[cfg(feature = "service")]
 pub use self::supported::{prelude, service, sim};

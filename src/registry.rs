@@ -8,9 +8,11 @@ use std::fmt;
 use std::ops::Deref;
 
 use ovid_agent::{Agent, Configure, Division, ErasedAgent, Mistake, Setup};
+#[cfg(feature = "boxes")]
 use ovid_server::config::{Configuration, Finding, Format};
 
 /// The inputs needed to create a box (a server process that hosts agents).
+#[cfg(feature = "boxes")]
 pub type BoxSetup = ovid_server::server::BoxSetup<Registry>;
 
 /// Maps the type names used in configurations to agent types.
@@ -91,6 +93,7 @@ impl Registry {
 }
 
 /// Parses and validates a configuration that uses the agent types in `registry`.
+#[cfg(feature = "boxes")]
 pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configuration, Vec<Finding>> {
     ovid_server::config::read(text, format, registry)
 }

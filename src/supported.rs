@@ -74,6 +74,7 @@ pub mod prelude {
 }
 
 /// Wrappers that add a capability to an agent of your own.
+#[cfg(feature = "boxes")]
 pub mod agents {
     /// Runs any agent on an overlay network. The agent can then reach thousands of other agents while
     /// connecting to only a few.
@@ -97,6 +98,7 @@ pub mod agents {
 }
 
 /// Configurations, which place agents in boxes and connect them.
+#[cfg(feature = "boxes")]
 pub mod config {
     #[doc(inline)]
     pub use ovid_server::config::{AgentId, BoxSettings, Configuration, Entry, Finding, Format};
@@ -112,6 +114,7 @@ pub mod grid {
 }
 
 /// The settings and the status of a server, for simulations of entire servers.
+#[cfg(feature = "boxes")]
 pub mod server {
     #[doc(inline)]
     pub use ovid_server::server::{
@@ -197,6 +200,7 @@ pub mod sim {
     }
 }
 
+#[cfg(feature = "boxes")]
 pub mod member {
     //! Membership as a library: a program joins an overlay network of up to thousands of members, and has
     //! links to only a few of them, its neighbours.

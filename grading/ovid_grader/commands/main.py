@@ -93,6 +93,7 @@ class Grading:
                 f"{tests}: no tests found (a test is a pair of files, name.input and name.output)"
             )
         debug_options.check_tests(options, lab, cases)
+        own_program.add_gdb(self.call.debug)
         if options.list:
             for case in cases:
                 self.progress.say(f"{case.name}  {reports.number(case.points)}")

@@ -35,7 +35,7 @@ from ovid_master.run.lab_run import LabRun
 from ovid_master.run.runner import Run
 from ovid_master.script import survey
 from ovid_master.script.lab_file import LabFile
-from ovid_master.system import console, groups
+from ovid_master.system import console, groups, own_program
 from ovid_master.system.calling import quiet_on_closed_pipe
 from ovid_master.system.costs import Costs
 from ovid_master.system.debug_flags import DebugFlags
@@ -63,6 +63,7 @@ def main(words: list[str]) -> int:
     flags = DebugFlags.of(options)
     if flags.given() and (mistake := flags.unknown_host(survey.survey(whole or b"", lab).servers)):
         usage(mistake)
+    own_program.add_gdb(flags)
     costs = Costs() if options.costs else None
     if virtual:
         virtual.engine.console = console.inherited() or open_console(options, flags)

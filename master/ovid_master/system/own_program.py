@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 
 from ovid_master import CHECKOUT, VERSION
+from ovid_master.system.debug_flags import DebugFlags
 
 VARIABLE = "OVID_BIN"
 # The grader passes the program to the master as a descriptor, because its sandbox hides the file.
@@ -46,6 +48,18 @@ def offer() -> None:
     program = find_full()
     if program is not None:
         os.environ[VARIABLE] = program
+
+
+def add_gdb(flags: DebugFlags) -> None:
+    """Extends a checkout's reduced build when a run first needs the support for GDB."""
+    program = os.path.join(CHECKOUT, BUILT[0])
+    if flags.attach is None or flags.debugger not in (None, "gdb") or DESCRIPTOR_VARIABLE in os.environ:
+        return
+    if find_any() == program and not os.path.exists(os.path.join(os.path.dirname(program), "features", "gdb")):
+        print("building ovid's support for GDB, which takes a minute or two", file=sys.stderr)
+        variables = {name: value for name, value in os.environ.items() if name != VARIABLE}
+        build = [os.path.join(CHECKOUT, "master", "build"), "gdb"]
+        subprocess.run(build, stdin=subprocess.DEVNULL, stdout=sys.stderr, env=variables, check=False)
 
 
 def run_tool(arguments: list[str]) -> str | None:

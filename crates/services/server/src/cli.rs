@@ -3,6 +3,7 @@
 pub mod files;
 mod logger;
 pub mod names;
+#[cfg(feature = "boxes")]
 pub mod overlay;
 pub mod server;
 

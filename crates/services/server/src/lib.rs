@@ -35,8 +35,11 @@
 pub mod backup;
 mod chatroom;
 pub mod cli;
+#[cfg(feature = "boxes")]
 pub mod config;
+#[cfg(feature = "boxes")]
 pub mod embed;
+#[cfg(feature = "boxes")]
 #[warn(missing_docs)]
 pub mod member;
 #[cfg(feature = "pages")]

@@ -24,9 +24,11 @@
 //! connections go through `network`.
 
 mod agents;
+#[cfg(feature = "boxes")]
 mod boxes;
 mod chatroom;
 mod connections;
+#[cfg(feature = "boxes")]
 mod control_port;
 mod core;
 mod lab;
@@ -34,23 +36,28 @@ mod link;
 mod link_manager;
 mod master;
 mod network;
+#[cfg_attr(not(feature = "boxes"), path = "server/other_roles/absent.rs")]
+mod other_roles;
 mod outputs;
+#[cfg(feature = "boxes")]
 mod overlay;
 mod queue;
 mod settings;
 mod status;
 mod tracing;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 
-use ovid_agent::grid::{BoxAddress, ServerId};
-use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{Done, ErasedAgent, Exchange, Found, HttpRequest, Input, Lsn, Recovered, Registry, Why};
+use ovid_agent::Why;
+use ovid_agent::grid::ServerId;
+use ovid_agent::time::Time;
 use ovid_trace::{Event, What};
 
+#[cfg(feature = "boxes")]
 use self::boxes::BoxRole;
 #[cfg(feature = "service")]
 pub(crate) use self::boxes::backups::{BackedUp, BackupStatus, LogIndexes};
+#[cfg(feature = "boxes")]
 pub use self::boxes::{BoxSetup, ExperimentSetup};
 use self::core::{Core, Role, SessionOutput};
 use self::lab::LabRole;
@@ -60,12 +67,13 @@ pub(crate) use self::master::gate::Caller;
 #[doc(hidden)]
 pub use self::master::gate::{CONTROL_TOKEN_VARIABLE, DENIED};
 pub use self::outputs::{Action, ConnId, ListenerId, LogId, WorkId};
+#[cfg(feature = "boxes")]
 use self::overlay::OverlayRole;
+#[cfg(feature = "boxes")]
 pub use self::overlay::OverlaySetup;
 pub use self::queue::OutQueue;
 pub use self::settings::{ReplyFraming, Settings};
 pub use self::status::{AgentStatus, BoxStatus, OverlayStatus, PeerStatus, Status};
-use crate::config::AgentId;
 
 /// The port on which a connection was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +97,9 @@ pub struct Server {
 #[derive(Debug)]
 enum AnyCore {
     Lab(Core<LabRole>),
+    #[cfg(feature = "boxes")]
     Box(Core<BoxRole>),
+    #[cfg(feature = "boxes")]
     Overlay(Core<OverlayRole>),
 }
 
@@ -98,58 +108,19 @@ macro_rules! with_core {
     ($any:expr, $core:ident => $do:expr) => {
         match $any {
             AnyCore::Lab($core) => $do,
+            #[cfg(feature = "boxes")]
             AnyCore::Box($core) => $do,
+            #[cfg(feature = "boxes")]
             AnyCore::Overlay($core) => $do,
         }
     };
 }
 
-/// Constructors.
 impl Server {
     /// Creates a chat room lab server. Its message log holds at most `log_bytes_max` bytes.
     pub fn lab(settings: Settings, log_bytes_max: usize, now: Time) -> Self {
         let masters = Masters::of(&settings);
         Self { masters, core: AnyCore::Lab(Core::of_lab(settings, log_bytes_max, now)) }
-    }
-
-    /// Creates a box. The roster in `settings` contains only the box itself; the other boxes come from
-    /// `setup`.
-    pub fn of_box(settings: Settings, setup: BoxSetup<impl Into<Registry>>, now: Time) -> Self {
-        let masters = Masters::of(&settings);
-        Self { masters, core: AnyCore::Box(Core::of_box(settings, setup.with_plain_registry(), now)) }
-    }
-
-    /// Creates a server for a lab other than the chat room: a box that passes all masters' commands to
-    /// `agent`. The `crash` command kills the process.
-    pub fn of_lab_agent(
-        settings: Settings,
-        setup: BoxSetup<impl Into<Registry>>,
-        agent: &AgentId,
-        now: Time,
-    ) -> Self {
-        let masters = Masters::of(&settings);
-        let mut core = Core::of_box(settings, setup.with_plain_registry(), now);
-        core.serve_masters_by(agent);
-        Self { masters, core: AnyCore::Box(core) }
-    }
-
-    /// Creates a server that hosts only this agent and has no configuration, for embedding in another
-    /// program.
-    pub fn of_agent(agent: Box<dyn ErasedAgent>, connections_max: usize, now: Time) -> Self {
-        let address = BoxAddress::new(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
-        let settings = Settings::embedded(address, connections_max);
-        let setup = BoxSetup::empty(address);
-        let masters = Masters::of(&settings);
-        let mut core = Core::of_box(settings, setup, now);
-        core.host(&"agent".parse().expect("a valid name"), agent, now);
-        Self { masters, core: AnyCore::Box(core) }
-    }
-
-    /// Creates an overlay member. The roster in `settings` contains only the server itself. Its chat room's
-    /// message log holds at most `log_bytes_max` bytes.
-    pub fn of_overlay(settings: Settings, setup: OverlaySetup, log_bytes_max: usize, now: Time) -> Self {
-        let masters = Masters::of(&settings);
-        Self { masters, core: AnyCore::Overlay(Core::of_overlay(settings, setup, log_bytes_max, now)) }
     }
 }
 
@@ -195,12 +166,6 @@ impl Server {
         });
     }
 
-    /// Attaches a master's connection to an agent of a box. Call this before the connection's first line
-    /// arrives. Returns `false` if the box has no such agent.
-    pub fn attach(&mut self, conn: ConnId, agent: &AgentId) -> bool {
-        self.core.as_box().is_some_and(|core| core.attach(conn, agent.as_str()))
-    }
-
     /// Reports bytes received on a connection.
     pub fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time) {
         let Self { masters, core } = self;
@@ -237,10 +202,11 @@ impl Server {
     /// Reports a refused dial: the machine is up, but nothing listens on that port. The host has closed the
     /// connection.
     pub fn refused(&mut self, conn: ConnId, why: &str, now: Time) {
+        #[cfg(feature = "boxes")]
         if let AnyCore::Overlay(core) = &mut self.core
             && let Some(peer) = core.connections.dialled(conn)
         {
-            core.dial_refused(BoxAddress::new(peer), now);
+            core.dial_refused(ovid_agent::grid::BoxAddress::new(peer), now);
         }
         self.failed(conn, why, now);
     }
@@ -275,6 +241,11 @@ impl Server {
             });
             self.settle(now);
         }
+    }
+
+    /// Reports that a write to `conn` would block. The host resumes once the connection is writable.
+    pub fn write_blocked(&mut self, conn: ConnId) {
+        with_core!(&mut self.core, core => core.connections.mark_write_blocked(conn));
     }
 
     /// The send queue of `conn`, or `None` if the server no longer knows the connection.
@@ -317,6 +288,7 @@ impl Server {
     /// only distinguish the links.
     pub fn links_up(&self) -> Vec<(ServerId, ConnId)> {
         match &self.core {
+            #[cfg(feature = "boxes")]
             AnyCore::Overlay(core) => core.links_of_overlay(),
             core => with_core!(core, core => core.links.connections_up().collect()),
         }
@@ -344,125 +316,13 @@ impl Server {
     }
 }
 
-/// Results of the actions that a box's agents requested.
-impl Server {
-    /// Reports that the TLS handshake of an incoming connection is complete.
-    pub fn agreed(&mut self, conn: ConnId, now: Time) {
-        self.on_box(now, |core| core.handshake_done(conn, now));
-    }
-
-    /// Reports that the port of an [`Action::Listen`] is open at the address `at`.
-    pub fn listening(&mut self, listener: ListenerId, at: SocketAddr, now: Time) {
-        self.on_box(now, |core| core.listening(listener, at, now));
-    }
-
-    /// Reports that the port of an [`Action::Listen`] cannot be opened.
-    pub fn not_listening(&mut self, listener: ListenerId, why: &str, now: Time) {
-        self.on_box(now, |core| core.not_listening(listener, why, now));
-    }
-
-    /// Reports a connection accepted on an agent's port. Returns the connection's id, or `None` if the host
-    /// must close it immediately.
-    #[must_use]
-    pub fn accepted_for_agent(
-        &mut self,
-        listener: ListenerId,
-        peer: SocketAddr,
-        now: Time,
-    ) -> Option<ConnId> {
-        self.on_box(now, |core| core.accepted_for_agent(listener, peer, now)).flatten()
-    }
-
-    /// Reports a datagram received on an agent's port.
-    pub fn datagram(&mut self, listener: ListenerId, from: SocketAddr, bytes: &[u8], now: Time) {
-        self.on_box(now, |core| core.datagram(listener, from, bytes, now));
-    }
-
-    /// Reports an HTTP request that [`HttpSettings::admit`](ovid_agent::HttpSettings::admit) has allowed.
-    /// Returns the id that the later [`Action::Respond`] will carry, or `None` if the port is closed.
-    #[must_use]
-    pub fn http_request(
-        &mut self,
-        listener: ListenerId,
-        request: &HttpRequest,
-        now: Time,
-    ) -> Option<Exchange> {
-        self.on_box(now, |core| core.http_request(listener, request, now)).flatten()
-    }
-
-    /// Whether the host may pass on HTTP requests now. Check again after each event. If no agent has an HTTP
-    /// port, there is no back-pressure: all requests are then for the status page, which is needed most when
-    /// a box is overloaded.
-    pub fn may_take_requests(&self, now: Time) -> bool {
-        matches!(&self.core, AnyCore::Box(core) if core.keeps_up(now) || !core.connections.has_http_ports())
-    }
-
-    /// Reports that the client of an HTTP request has disconnected or timed out. Has no effect if the
-    /// response is complete.
-    pub fn http_closed(&mut self, exchange: Exchange, now: Time) {
-        self.on_box(now, |core| core.http_closed(exchange, now));
-    }
-
-    /// Reports the result of an [`Action::Compute`].
-    pub fn computed(&mut self, work: WorkId, done: Done, now: Time) {
-        self.on_box(now, |core| core.computed(work, done, now));
-    }
-
-    /// Reports that a write to `conn` would block. The host resumes once the connection is writable.
-    pub fn write_blocked(&mut self, conn: ConnId) {
-        with_core!(&mut self.core, core => core.connections.mark_write_blocked(conn));
-    }
-
-    /// Reports that the store of an [`Action::OpenStore`] has been recovered.
-    pub fn store_recovered(&mut self, log: LogId, recovered: &Recovered, now: Time) {
-        self.on_box(now, |core| core.store_recovered(log, recovered, now));
-    }
-
-    /// Reports that every [`Action::Write`] up to `upto` is durable.
-    pub fn store_stored(&mut self, log: LogId, upto: Lsn, now: Time) {
-        self.on_box(now, |core| core.store_stored(log, upto, now));
-    }
-
-    /// Reports the result of an [`Action::Read`].
-    pub fn store_found(&mut self, log: LogId, found: Found, now: Time) {
-        self.on_box(now, |core| core.store_found(log, found, now));
-    }
-
-    /// Reports how much space a log has left.
-    pub fn store_space(&mut self, log: LogId, space: ovid_agent::DiskSpace, now: Time) {
-        self.on_box(now, |core| core.store_space(log, space, now));
-    }
-
-    /// Reports that a log which has failed can be opened again. Its agent is restarted.
-    pub fn store_has_room(&mut self, log: LogId, now: Time) {
-        self.on_box(now, |core| core.store_has_room(log, now));
-    }
-
-    /// Reports that a log can no longer be read or written.
-    pub fn log_failed(&mut self, log: LogId, why: &str, now: Time) {
-        self.on_box(now, |core| core.log_failed(log, why));
-    }
-
-    /// Runs `act` if this server is a box. Only a box requests actions whose results arrive this way.
-    fn on_box<T>(&mut self, now: Time, act: impl FnOnce(&mut Core<BoxRole>) -> T) -> Option<T> {
-        let result = self.core.as_box().map(act);
-        self.settle(now);
-        result
-    }
-}
-
 /// Time, actions for the host, and the state of the server.
 impl Server {
-    /// The wall clock that a box's agents use. The host sets this clock whenever the system time may have
-    /// changed.
-    pub fn calendar(&self) -> Option<&Calendar> {
-        if let AnyCore::Box(core) = &self.core { Some(core.role.calendar()) } else { None }
-    }
-
     /// Reports the result of a DNS lookup: a host name now resolves to `at`. `host` is the placeholder IP
     /// address that stands for the name; see [`ovid_agent::grid::hosts`].
     pub fn located(&mut self, host: IpAddr, at: &[IpAddr], now: Time) {
         with_core!(&mut self.core, core => core.links.locate(host, at));
+        #[cfg(feature = "boxes")]
         if let AnyCore::Overlay(core) = &mut self.core {
             core.contact_located(host, at, now);
         }
@@ -475,11 +335,6 @@ impl Server {
         self.settle(now);
     }
 
-    /// Delivers a timeout input to all agents of a box, regardless of their deadlines.
-    pub fn wake_agents(&mut self, now: Time) {
-        self.on_box(now, |core| core.deliver_to_all(|| Input::Timeout, now));
-    }
-
     /// The latest time at which [`Server::timeout`] must be called.
     pub fn deadline(&self) -> Time {
         with_core!(&self.core, core => core.deadline())
@@ -490,8 +345,10 @@ impl Server {
     /// connections, as far as they accept data.
     pub fn stopped(&mut self, now: Time) {
         match &mut self.core {
+            #[cfg(feature = "boxes")]
             AnyCore::Overlay(core) => core.leave(now),
-            AnyCore::Box(core) => core.deliver_to_all(|| Input::Stopping, now),
+            #[cfg(feature = "boxes")]
+            AnyCore::Box(core) => core.deliver_to_all(|| ovid_agent::Input::Stopping, now),
             AnyCore::Lab(_) => {}
         }
         with_core!(&mut self.core, core => core.tracing.note(now, || What::Stop));
@@ -505,11 +362,6 @@ impl Server {
     /// The next connection that has new data to send.
     pub fn next_touched(&mut self) -> Option<ConnId> {
         with_core!(&mut self.core, core => core.outputs.next_touched())
-    }
-
-    /// Whether the host may postpone the flush of a touched connection until it is about to sleep.
-    pub(crate) fn may_batch(&self, conn: ConnId) -> bool {
-        matches!(&self.core, AnyCore::Box(core) if core.links.may_batch(conn))
     }
 
     /// The next agent connection that has new data to send.
@@ -560,12 +412,6 @@ impl Server {
                 }
             }
         });
-    }
-}
-
-impl AnyCore {
-    fn as_box(&mut self) -> Option<&mut Core<BoxRole>> {
-        if let Self::Box(core) = self { Some(core) } else { None }
     }
 }
 

@@ -13,18 +13,9 @@ use ovid_agent::grid::{BoxAddress, Grid, GridError, ServerId};
 use ovid_agent::{Attrs, Port, Registry, Setup};
 use serde_json::{Value, json};
 
+use super::Lab;
 use crate::config::{AgentId, BoxSettings, Configuration, Entry, LOG_ATTR, LogChoice, RouteTargets};
 use crate::server::{BoxSetup, ExperimentSetup};
-
-/// The agent types of a lab. `--lab` accepts either of them.
-#[derive(Debug)]
-pub struct Lab {
-    /// The agent type of the servers, which is also the name of the lab.
-    pub servers: &'static str,
-    /// The agent type of the clients, if the lab has client processes. Like the servers, the clients take
-    /// commands from the master.
-    pub clients: Option<&'static str>,
-}
 
 /// One process of a lab.
 #[derive(Debug)]

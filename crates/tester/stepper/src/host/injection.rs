@@ -1,7 +1,7 @@
 //! Makes a stopped thread perform system calls for the interceptor.
 //!
-//! This is also how the interceptor gets a duplicate of a program's descriptor: the thread sends it over a
-//! Unix socket. Docker forbids the call that exists for this purpose, `pidfd_getfd`.
+//! This is also how the interceptor gets a duplicate of a program's descriptor where `pidfd_getfd` fails, as
+//! it does in Docker, under gVisor and before Linux 5.6: the thread sends it over a Unix socket.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
@@ -71,6 +71,15 @@ impl Interceptor {
 
     /// Duplicates a descriptor of a thread that is at a seccomp stop.
     pub(crate) fn fetch(&mut self, call: &Call, number: RawFd) -> Result<Descriptor, Errno> {
+        // A pidfd gives the descriptors of the first thread, which may have ended or have a table of its own.
+        match (call.tracee == call.process).then(|| duplicate_directly(call.process, number)) {
+            Some(Ok(file)) => Ok(Descriptor::new(file)),
+            Some(Err(error)) if error.raw_os_error() == Some(libc::EBADF) => Err(Errno(libc::EBADF)),
+            _ => self.fetch_through_socket(call, number),
+        }
+    }
+
+    fn fetch_through_socket(&mut self, call: &Call, number: RawFd) -> Result<Descriptor, Errno> {
         let mut rewrite = self.rewrite(call);
         let address = self.inbox.address.0.clone();
         let name = self.stash(&mut rewrite, &address)?;
@@ -191,6 +200,15 @@ impl Inbox {
                 found = file.filter(|_| token == self.token).or(found);
             }
         }
+    }
+}
+
+/// Takes no stop. The duplicate is closed by `execve`.
+fn duplicate_directly(process: Tracee, number: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: the calls take no pointers, and return new descriptors.
+    unsafe {
+        let pidfd = sys::new_descriptor(libc::syscall(libc::SYS_pidfd_open, process.0, 0))?;
+        sys::new_descriptor(libc::syscall(libc::SYS_pidfd_getfd, pidfd.as_raw_fd(), number, 0))
     }
 }
 

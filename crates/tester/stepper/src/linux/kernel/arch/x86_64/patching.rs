@@ -50,7 +50,7 @@ impl Kernel {
     fn patch_site(&mut self, call: &Call, end: u64) -> Option<()> {
         let tracee = call.tracee;
         let code = tracee.read(end.checked_sub(CODE_BYTES)?, CODE_BYTES as usize).ok()?;
-        let replaced = sites::replaceable(&code, &call.registers)?;
+        let replaced = sites::replaceable(&code, &call.registers, |address| tracee.read_u32(address).ok())?;
         let start = end - replaced.len() as u64;
         // A thread that was preempted in a loop may be at any instruction.
         let is_inside = |&slot| (start + 1..start + 5).contains(call::pc(&mut self.saved_registers(slot)));

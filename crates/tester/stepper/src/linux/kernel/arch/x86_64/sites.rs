@@ -1,20 +1,34 @@
 //! Recognises the x86-64 code before a `syscall`, and redirects it to the guest.
 //!
 //! Code cannot be decoded backwards with certainty. A patch therefore starts at a known sequence, or at the
-//! load of a constant that its register really holds, from which only plain instructions lead to the call.
+//! load of a constant or a global variable that its register really holds, from which only plain
+//! instructions lead to the call.
 
 use libc::user_regs_struct;
 
 use crate::shared::{CODE, entry};
 
-/// The instructions at the end of `code` that a stub can repeat, with the `syscall`.
-pub(super) fn replaceable<'a>(code: &'a [u8], r: &user_regs_struct) -> Option<&'a [u8]> {
+/// The instructions at the end of `code` that a stub can repeat, with the `syscall`. `read` gets the address
+/// of a variable.
+pub(super) fn replaceable<'a>(
+    code: &'a [u8],
+    r: &user_regs_struct,
+    read: impl Fn(u64) -> Option<u32>,
+) -> Option<&'a [u8]> {
     let before = code.strip_suffix(&SYSCALL)?;
     let registers = [
         r.orig_rax, r.rcx, r.rdx, r.rbx, r.rsp, r.rbp, r.rsi, r.rdi, r.r8, r.r9, r.r10, r.r11, r.r12, r.r13,
         r.r14, r.r15,
     ];
     let is_start = |&start: &usize| {
+        if let Some((register, offset, rest)) = global_load(&before[start..]) {
+            let next = r.rip.wrapping_sub((rest.len() + SYSCALL.len()) as u64);
+            let is_prefixed = matches!(before[start - 1], 0x40..=0x4f | 0x64..=0x67);
+            let is_held = |value| value != 0 && registers[register] == u64::from(value);
+            return !is_prefixed
+                && is_plain(rest)
+                && read(next.wrapping_add_signed(offset.into())).is_some_and(is_held);
+        }
         let (register, rest) = match before[start - 1..] {
             // This byte would be the prefix of the instruction.
             [0x41, 0xb8..=0xbf, ..] => return false,
@@ -35,6 +49,18 @@ pub(super) fn replaceable<'a>(code: &'a [u8], r: &user_regs_struct) -> Option<&'
     known.or_else(|| (1..before.len()).rev().find(is_start)).map(|start| &code[start..])
 }
 
+/// The register, the offset and the rest, if the code starts with a load relative to the next instruction
+/// that a stub can reach. OpenMP keeps the operations of its futexes in such variables.
+fn global_load(code: &[u8]) -> Option<(usize, i32, &[u8])> {
+    let &[0x8b, operand, a, b, c, d, ref rest @ ..] = code else { return None };
+    let offset = i32::from_le_bytes([a, b, c, d]);
+    (operand & 0xc7 == 5 && offset.unsigned_abs() < VARIABLE_DISTANCE_MAX).then_some((
+        usize::from(operand >> 3),
+        offset,
+        rest,
+    ))
+}
+
 /// The length of the start of glibc's `read`, if the code ends with that. It branches away if the process has
 /// threads, and loads no constant because the call's number is 0.
 fn guarded_read(code: &[u8]) -> Option<usize> {
@@ -49,6 +75,9 @@ fn guarded_read(code: &[u8]) -> Option<usize> {
 
 /// The same instructions for a place that is `distance` bytes further on.
 fn relocate(code: &[u8], distance: u32) -> Vec<u8> {
+    if let Some((_, offset, rest)) = global_load(code) {
+        return [&code[..2], &offset.cast_unsigned().wrapping_sub(distance).to_le_bytes(), rest].concat();
+    }
     // The long form of a branch has four more bytes.
     let branch = |offset: u8| u32::from(offset).wrapping_sub(distance).wrapping_sub(4).to_le_bytes();
     match guarded_read(code) {
@@ -91,6 +120,8 @@ pub(super) fn redirection(replaced: &[u8], end: u64, address: u64) -> (Vec<u8>, 
 /// kernel or the stepper puts them. No later mapping moves because of them.
 pub(super) const POOLS: [u64; 4] = [0x10_0000, 0x5555_5000_0000, 0x7fff_f810_0000, 0x0fff_fff0_0000];
 pub(super) const JUMP_BYTES_MAX: u64 = 0x7f00_0000;
+/// With a jump's distance, it still fits into 31 bits.
+const VARIABLE_DISTANCE_MAX: u32 = 0x80_0000;
 
 const SYSCALL: [u8; 2] = [0x0f, 0x05];
 const KNOWN: [&[u8]; 5] = [
@@ -111,7 +142,8 @@ mod tests {
         let length = |code: &[u8], r8| {
             let registers =
                 libc::user_regs_struct { orig_rax: 202, r8, ..super::super::registers_of([0; 27]) };
-            super::replaceable(&[&[0; 8], code, &super::SYSCALL].concat(), &registers).map(<[u8]>::len)
+            super::replaceable(&[&[0; 8], code, &super::SYSCALL].concat(), &registers, |_| None)
+                .map(<[u8]>::len)
         };
         assert_eq!(length(&[0xb8, 202, 0, 0, 0, 0x31, 0xd2], 0), Some(9));
         assert_eq!(length(&[0xb8, 201, 0, 0, 0], 0), None);
@@ -122,5 +154,22 @@ mod tests {
         assert_eq!(length(&[0xc7, 0x45, 0xb8, 202, 0, 0, 0, 0x8b, 0x45, 0xb8], 0), None);
         // A load relative to the instruction would be wrong in a stub.
         assert_eq!(length(&[0xb8, 202, 0, 0, 0, 0x48, 0x8d, 0x3d, 1, 2, 3, 0], 0), None);
+    }
+
+    #[test]
+    fn a_stub_loads_the_same_global_variable_as_its_site() {
+        let registers =
+            libc::user_regs_struct { rip: 0x5000, rsi: 129, ..super::super::registers_of([0; 27]) };
+        // `mov esi, [rip + 0x100]`, `xor r10d, r10d` and `syscall`.
+        let site = [0x8b, 0x35, 0, 1, 0, 0, 0x45, 0x31, 0xd2, 0x0f, 0x05];
+        let length = |before, value| {
+            let read = |address| (address == 0x50fb).then_some(value);
+            super::replaceable(&[&[before], &site[..]].concat(), &registers, read).map(<[u8]>::len)
+        };
+        assert_eq!(length(0, 129), Some(site.len()));
+        assert_eq!(length(0, 128), None);
+        assert_eq!(length(0x44, 129), None);
+        let (_, stub) = super::redirection(&site, 0x5000, 0x9000);
+        assert_eq!(super::global_load(&stub).map(|it| 0x9006 + it.1), Some(0x50fb));
     }
 }

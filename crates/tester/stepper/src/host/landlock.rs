@@ -140,7 +140,8 @@ impl Ruleset<'_> {
     /// A missing or unreachable file needs no rule.
     fn allow(&self, path: &Path, rights: u64) {
         let Ok(file) = File::options().read(true).custom_flags(libc::O_PATH).open(path) else { return };
-        let rights = rights & self.all & if path.is_dir() { u64::MAX } else { OF_FILES };
+        let fits = rights & !OF_FILES == 0 || path.is_dir();
+        let rights = rights & self.all & if fits { u64::MAX } else { OF_FILES };
         let rule = [&rights.to_ne_bytes()[..], &file.as_raw_fd().to_ne_bytes()].concat();
         // SAFETY: `rule` has the layout of the packed `landlock_path_beneath_attr`.
         unsafe {

@@ -9,7 +9,8 @@ use crate::files::mounts::DEVICES;
 use crate::shared::clock::{BOOT_NS, SECOND_NS};
 use crate::{CPUS, Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTORY, sys};
 
-/// A temporary folder for the files that the stepper shows to a program. Dropping it deletes the folder.
+/// A temporary folder for the files that the stepper shows to a program. Dropping it deletes the folder. In a
+/// host's own temporary folder, it is created with its first file, which many programs never need.
 pub(crate) struct Private(pub(crate) PathBuf);
 
 /// Prepares the host's files, and returns the program with the real paths of its folder and its report file.
@@ -57,9 +58,12 @@ impl Private {
     pub(crate) fn new(program: &Program) -> io::Result<Self> {
         let parent = program.host.as_ref().and_then(|host| host.temporary.clone());
         let name = format!("{PRIVATE_PREFIX}{:016x}", sys::random());
+        let can_wait = parent.is_some() && program.host.as_ref().is_some_and(|host| host.root.is_none());
         let path = parent.unwrap_or_else(std::env::temp_dir).canonicalize()?.join(name);
-        // A program that root has started may become another user.
-        fs::DirBuilder::new().mode(0o711).create(&path)?;
+        if !can_wait {
+            // A program that root has started may become another user.
+            fs::DirBuilder::new().mode(0o711).create(&path)?;
+        }
         Ok(Self(path))
     }
 

@@ -227,6 +227,14 @@ fn a_shell_runs_pipelines_and_background_jobs() {
 }
 
 #[test]
+fn a_new_program_has_only_the_descriptors_that_it_has_inherited() {
+    require!(available());
+    // The stepper's own two take the free numbers: 3 and 4 at first, and then those on both sides of 4.
+    let script = "echo $(ls /proc/self/fd); echo $(ls /proc/self/fd 4</dev/null)";
+    assert_eq!(run(&["sh", "-c", script], 1).unwrap().text(Stream::Out), "0 1 2 3\n0 1 2 3 4\n");
+}
+
+#[test]
 fn input_of_any_size_reaches_a_program_behind_a_wrapper() {
     require!(available());
     let (folder, _stepping) = (tempfile::tempdir().unwrap(), STEPPING.read());
@@ -466,4 +474,5 @@ fn rust_with_the_time_stamp_counter_follows_the_seed() {
     let binary = folder.path().join("instructions");
     require!(tool(Command::new("rustc").arg("-o").arg(&binary).arg(source("instructions.rs"))));
     assert_eq!(follows_the_seed(&[binary.to_str().unwrap()]).seconds, 100);
+    assert_eq!(repeats(&["sh", "-c", "\"$0\"; true", binary.to_str().unwrap()]).seconds, 100);
 }

@@ -20,7 +20,7 @@ use super::kernel::injection::TRAP;
 use super::kernel::language::Language;
 use super::kernel::trace_error::TraceError;
 use super::kernel::{arch, area};
-use crate::host::call;
+use crate::host::call::{self, Call};
 use crate::host::execution::Execution;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::BASE;
@@ -67,9 +67,13 @@ impl Stepper {
     }
 
     fn prepare_memory(&mut self, tracee: Tracee) -> Result<(), TraceError> {
-        // No call can be injected until `execve` has returned.
-        self.kernel.finish_call(tracee)?;
-        let mut registers = tracee.registers().ok_or(TraceError::Died)?;
+        arch::match_new_program();
+        // Linux takes new registers before `execve` has returned. gVisor is not known to.
+        if self.kernel.interceptor.has_late_entry {
+            self.kernel.finish_call(tracee)?;
+        }
+        let registers = tracee.registers().ok_or(TraceError::Died)?;
+        let mut registers = Call { tracee, process: tracee, registers }.returning(0);
         if !arch::has_64_bits(&registers) {
             return Err(TraceError::Unexpected("it must have 64 bits"));
         }
@@ -82,7 +86,7 @@ impl Stepper {
         let execution = self.kernel.interceptor.execution.take();
         let program = execution.iter().flat_map(|it| &it.program).map(|it| it.file.as_raw_fd());
         let given: Vec<_> = std::iter::once(self.kernel.shared.file.as_raw_fd()).chain(program).collect();
-        let numbers = self.kernel.give_files(tracee, &given, stack - 2048)?;
+        let (socket, numbers) = self.kernel.give_files_and_socket(tracee, &given, stack - 2048)?;
         let file = numbers[0];
         let code = libc::PROT_READ | libc::PROT_EXEC;
         let all = libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC;
@@ -123,18 +127,16 @@ impl Stepper {
                 tracee.write_words(entry + 8, &[new])?;
             }
         }
-        self.kernel.inject(tracee, libc::SYS_close, &[file])?;
+        self.kernel.close_both(tracee, [socket, file])?;
         let has_loader = numbers.len() > 1 || vector.iter().any(|it| it.1 == libc::AT_BASE && it.2 != 0);
         if let Some(execution) = execution {
             self.finish_execution(tracee, execution, numbers.get(1).copied(), &vector)?;
         }
-        // Where this is refused, a program that reads the CPU's counter gives different runs, which the
-        // callers detect. On aarch64, it does not outlast an `execve`.
-        self.kernel.try_inject(
-            tracee,
-            libc::SYS_prctl,
-            &[libc::PR_SET_TSC as u64, libc::PR_TSC_SIGSEGV as u64],
-        );
+        // On x86-64, every process inherits this from its launch.
+        if cfg!(target_arch = "aarch64") {
+            let arguments = [libc::PR_SET_TSC as u64, libc::PR_TSC_SIGSEGV as u64];
+            self.kernel.try_inject(tracee, libc::SYS_prctl, &arguments);
+        }
         self.kernel.trap_instructions(tracee, has_loader);
         self.kernel.save_registers(self.kernel.current, &registers);
         self.kernel.process_of(tracee)?.loaded = Some(self.kernel.current);

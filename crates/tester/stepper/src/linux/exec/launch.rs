@@ -27,6 +27,10 @@ fn prepare() {
     unsafe { libc::umask(crate::files::inode::UMASK) };
     limits::reset();
     addresses::disable_randomization();
+    // Where this is refused, a program that reads the CPU's counter gives different runs, which the callers
+    // detect.
+    // SAFETY: the option takes no pointer.
+    unsafe { sys::control(libc::PR_SET_TSC, libc::PR_TSC_SIGSEGV as u64, 0) };
 }
 
 /// The calls that reach the kernel must give root the results that they give any other user. It only keeps

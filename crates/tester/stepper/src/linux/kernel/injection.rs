@@ -89,15 +89,34 @@ impl Kernel {
         files: &[RawFd],
         scratch: u64,
     ) -> Result<Vec<u64>, TraceError> {
+        let (socket, numbers) = self.give_files_and_socket(tracee, files, scratch)?;
+        self.inject(tracee, libc::SYS_close, &[socket]).map(|_| numbers)
+    }
+
+    /// The same, but also returns the socket through which they have arrived. The caller must close it.
+    pub(crate) fn give_files_and_socket(
+        &mut self,
+        tracee: Tracee,
+        files: &[RawFd],
+        scratch: u64,
+    ) -> Result<(u64, Vec<u64>), TraceError> {
         let socket =
             self.inject(tracee, libc::SYS_socket, &[libc::AF_UNIX as u64, libc::SOCK_DGRAM as u64])?;
         let numbers = self.give_through(tracee, socket, files, scratch);
         // The program must find neither the socket nor its random name, even after a failure.
         let cleared = tracee.write(scratch, &[0; 2048]);
-        let closed = self.inject(tracee, libc::SYS_close, &[socket]);
-        let numbers = numbers?;
-        cleared?;
-        closed.map(|_| numbers)
+        numbers
+            .and_then(|numbers| Ok(cleared.map(|()| (socket, numbers))?))
+            .inspect_err(|_| self.try_inject(tracee, libc::SYS_close, &[socket]))
+    }
+
+    /// Closes two descriptors that the stepper has given to a process, with one call if that is possible.
+    pub(crate) fn close_both(&mut self, tracee: Tracee, numbers: [u64; 2]) -> Result<(), TraceError> {
+        // Linux before 5.9 lacks the call.
+        if numbers[0] + 1 == numbers[1] && self.inject(tracee, libc::SYS_close_range, &numbers).is_ok() {
+            return Ok(());
+        }
+        numbers.into_iter().try_for_each(|number| self.inject(tracee, libc::SYS_close, &[number]).map(drop))
     }
 
     fn give_through(
@@ -219,7 +238,8 @@ impl Kernel {
         Err(TraceError::Failed)
     }
 
-    /// Replaces a call by one that creates a child of the stepper, and waits until that has stopped.
+    /// Replaces a call by one that creates a child of the stepper, and waits until that has stopped. The
+    /// parent loses its general registers.
     pub(crate) fn fork(&mut self, call: &Call, flags: u64, pidfd_address: u64) -> Result<Tracee, Errno> {
         // The kernel asks for a restart if the watchdog's signal is pending.
         const ERESTARTNOINTR: i64 = 513;
@@ -229,10 +249,37 @@ impl Kernel {
             if self.reach_entry(call.tracee).is_err() || !call.replace(libc::SYS_clone, arguments) {
                 return Err(Errno(ESRCH));
             }
-            match self.complete(call).ok_or(Errno(ESRCH))? {
-                id @ 1.. => return Ok(Tracee(sys::wait(id as i32)?.0)),
+            if let Some(child) = self.run_to_fork(call.tracee).map_err(|_| Errno(ESRCH))? {
+                sys::wait(child.0)?;
+                // The call has yet to return, and its result would overwrite a register of the next thread.
+                if self.reach_entry(call.tracee).is_ok() {
+                    return Ok(child);
+                }
+                child.kill();
+                sys::wait(child.0)?;
+                return Err(Errno(ESRCH));
+            }
+            match call::result(call.tracee).ok_or(Errno(ESRCH))? {
                 result if result == -ERESTARTNOINTR => {}
                 result => return Err(Errno(-result as i32)),
+            }
+        }
+    }
+
+    /// Runs a `clone` from its seccomp stop until the kernel reports the child, or until the call has failed.
+    fn run_to_fork(&mut self, tracee: Tracee) -> Result<Option<Tracee>, TraceError> {
+        if self.interceptor.has_late_entry {
+            self.finish_call(tracee)?;
+        }
+        self.process_of(tracee)?.is_at_entry = false;
+        loop {
+            self.watchdog.watch(tracee, Duration::MAX);
+            tracee.resume_to_call_boundary();
+            let status = self.next_stop(tracee)?;
+            if matches!(status >> 16, libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_CLONE) {
+                return tracee.event_subject().map(Some).ok_or(TraceError::Died);
+            } else if status >> 8 == BOUNDARY {
+                return Ok(None);
             }
         }
     }

@@ -161,6 +161,8 @@ pub(crate) fn can_step(code: [u8; 4]) -> bool {
 /// No setting makes a switch between the stepper and a program slow here.
 pub(crate) fn match_programs() {}
 
+pub(crate) fn match_new_program() {}
+
 pub(crate) fn lift_traps() -> bool {
     false
 }

@@ -25,7 +25,7 @@ pub(crate) use self::hardware_random::IS_VISIBLE as SHOWS_HARDWARE_RANDOM;
 pub(crate) use self::operand::{flags, operand};
 #[cfg(feature = "preemption")]
 pub(crate) use self::patching::is_in_stub;
-pub(crate) use self::tracer_traps::{lift_traps, match_programs};
+pub(crate) use self::tracer_traps::{lift_traps, match_new_program, match_programs};
 use super::Kernel;
 use super::signals::Frame;
 use super::trace_error::TraceError;
@@ -219,6 +219,7 @@ impl Kernel {
 
     fn trap_cpuid(&mut self, tracee: Tracee) {
         self.try_inject(tracee, libc::SYS_arch_prctl, &[hardware_random::ARCH_SET_CPUID]);
+        match_programs();
     }
 
     /// Emulates the instruction at which a thread has faulted, if it is one that was set to trap.

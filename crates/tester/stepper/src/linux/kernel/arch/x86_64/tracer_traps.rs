@@ -54,6 +54,15 @@ pub(crate) fn match_programs() {
     }
 }
 
+/// Lifts the calling thread's trap on `cpuid`, which `execve` has just taken from a process. Otherwise each
+/// stop would be slow until the process has it again.
+pub(crate) fn match_new_program() {
+    if !*IS_VISIBLE && HAS_ASKED.replace(false) {
+        // SAFETY: the call takes no pointer.
+        unsafe { libc::syscall(libc::SYS_arch_prctl, ARCH_SET_CPUID, 1) };
+    }
+}
+
 /// Ends the calling thread's traps until its next step. Returns whether it had any.
 pub(crate) fn lift_traps() -> bool {
     let mut counter_mode = libc::PR_TSC_ENABLE;

@@ -123,9 +123,12 @@ python/client: $(build)
 grade/%: private inputs = $(program)
 grade/chatroom: $(build)
 	$(grade) --jobs 1 --search 1
-# The chat room stands for the other labs, which get one generated test. A release has the whole search.
+# The chat room stands for the other labs, which get one generated test; `ledger` has that of Raft. A release has the whole search.
 $(addprefix grade/,$(labs)): grade/%: $(build)
 	$(grade) --lab $* $(firstword $(wildcard labs/$*/reference) labs/$*/solution) -k generated/seed-1 --search 1
+ledger: private inputs = $(tester) tests/systems tests/python/solutions
+ledger: $(build)
+	tests/systems/ledger.py $(ovid)
 real-time/%: private inputs = $(program)
 real-time/chatroom: $(build)
 	$(grade) --jobs 2 --real-time
@@ -163,8 +166,9 @@ $(chaos-tests): $(build)
 
 ifeq ($(tier),commit)
 first: $(cheap-lints) build/tests lint/dependencies site lint/rust quick
-busy: python/ports $(addprefix python/,$(longest-files)) $(system-tests) grade/chatroom \
-	$(addprefix platform/,$(restricted)) $(python-tests) $(addprefix grade/,$(labs)) python/client cpython/sample
+busy: python/ports $(addprefix python/,$(longest-files)) ledger $(system-tests) grade/chatroom \
+	$(addprefix platform/,$(restricted)) $(python-tests) $(addprefix grade/,$(filter-out raft,$(labs))) \
+	python/client cpython/sample
 waiting: $(addprefix real-time/,chatroom $(labs)) $(netns-tests) $(chaos-tests)
 background: lint/features
 compute alone:
@@ -302,6 +306,15 @@ $(addprefix upgrade/,$(releases)): upgrade/%: $(build) build/%
 	$(python) tests/upgrade/rolling.py $* "$$(.ci/old-release $*)" $(ovid)
 	$(if $(filter 5c4e4beb,$*),$(python) tests/upgrade/herd_mail.py "$$(.ci/old-release $*)" $(ovid))
 
+# The ledger counts work, and misses a change in its price.
+speed: private inputs = $(tester) tests/systems
+speed: private minutes = 40
+speed: $(build)
+	folder=$$(mktemp -d) && trap 'rm -r "$$folder"' EXIT && chmod 755 "$$folder"
+	install "$$(.ci/old-release $(firstword $(releases)) release)" "$$folder/old" && install $(ovid) "$$folder/new"
+	tests/systems/bench_costs.py "$$folder/new" --old "$$folder/old" --rounds 2 \
+		--only '^(grades|etcd):|^busy: (etcd|pytest|redis|shell)'
+
 arm64-parts = $(addprefix arm64/6.12/,stepper linux engine labs) $(call size,,$(addprefix arm64/6.1/,stepper linux engine labs))
 arm64/%: private inputs = $(tester) .ci/arm64 .ci/arm64-rust
 build/arm64: tools
@@ -335,5 +348,5 @@ compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) platform/
 	slurm
 waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
 background: $(call size,package/msrv lint/arm64 documentation oracle/proto,oracle/raft)
-alone: $(packages) $(call size,package/service test-tester grade/readme netns/homes-in-time,)
+alone: $(packages) $(call size,package/service test-tester grade/readme speed netns/homes-in-time,)
 endif

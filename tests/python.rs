@@ -48,6 +48,7 @@ files! {
     test_grading_reasons
     test_groups
     test_killall
+    test_ledger
     test_lab_run
     test_master_ends
     test_model_bayou

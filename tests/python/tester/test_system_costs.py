@@ -1,6 +1,7 @@
 """`ovid test`: the virtual time that work takes, and what the clocks show."""
 
 import platform
+import re
 import subprocess
 
 import restricted
@@ -23,6 +24,26 @@ class Costs(InFolder):
         self.put("system.toml", '[test]\ntimeout = 100\nonce = "python3 -S script.py"\n')
         # Only the prices of calls may take time here.
         return self.ovid("--seed", 1, "--holds", 0, status=0)
+
+    def test_the_table_of_costs_repeats_and_changes_no_run(self):
+        words = [
+            "--seed",
+            1,
+            "--date",
+            "2024-01-01",
+            "--",
+            "sh",
+            "-c",
+            "/bin/true; /bin/true; mkdir a && rmdir a",
+        ]
+        plain, first, second = (self.ovid(*flag, *words, status=0) for flag in ([], ["--costs"], ["--costs"]))
+        self.assertNotIn("Costs", plain)
+        self.assertEqual(*(re.findall(r"with hash (\w+)", it)[0] for it in (plain, first)))
+        # The seed runs twice.
+        self.assertRegex(first, r"\n +10  programs executed\n")
+        self.assertRegex(first, r"\n +2  rmdir\n" if platform.machine() == "x86_64" else "unlinkat")
+        counts = (re.search(r"(?s)\n  work\n.*(?=\n  calls of the tracer)", it)[0] for it in (first, second))
+        self.assertEqual(*(re.sub(r"\n.*by the real clock", "", it) for it in counts))
 
     def test_a_loop_without_pauses_does_about_as_much_work_as_on_linux(self):
         self.holds("""

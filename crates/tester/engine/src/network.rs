@@ -67,6 +67,8 @@ pub struct Network {
     /// The sockets that hold a port, and those of them that receive new connections or datagrams.
     bound: SortedSet<(u16, SocketId)>,
     listening: SortedSet<(u16, SocketId)>,
+    /// Counts the changes that can give a datagram another way or another receiver.
+    routes_version: u64,
     /// What has been sent to other hosts in this step.
     outbox: Vec<Outgoing>,
     /// By time, and then by sequence number.
@@ -155,6 +157,7 @@ impl Network {
             last_id: 0,
             bound: SortedSet::new(),
             listening: SortedSet::new(),
+            routes_version: 0,
             outbox: Vec::new(),
             timers: BTreeMap::new(),
             sequence: 0,
@@ -172,6 +175,7 @@ impl Network {
     /// Adds a host unless it exists. Without an address of its own, it shares the loopback addresses.
     pub fn add_host(&mut self, host: u32, address: Option<Ipv4Addr>) {
         let ports_used = hash(&(self.seed, "ports", host)) >> 1;
+        self.routes_version += 1;
         self.hosts.entry(host).or_insert(Host {
             address,
             attachments: None,

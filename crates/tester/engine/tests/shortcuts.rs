@@ -98,6 +98,17 @@ fn shortcuts_give_the_same_run() {
         "drain (8, ",
         "drain again",
         "await (",
+        "sendto 30",
+        "sendmsg 31",
+        "to peer 30",
+        "to peer Connection refused",
+        "recvfrom (5, ",
+        "('::ffff:10.0.10.1', 7100, 0, 0)",
+        "recvmsg ((8, [], 32, ",
+        "recvmsg ((30, [(0, 1, ",
+        "readv 30",
+        "select [[], [], []]",
+        "visit (",
     ] {
         assert!(expected.contains(part), "{part}");
     }

@@ -45,28 +45,38 @@ pub trait Network {
     fn events(&self, socket: SocketId) -> i16;
     /// The state of a socket.
     fn status(&self, socket: SocketId) -> Status;
-    /// `None` unless it is an open TCP connection that is writable, and whose reads wake no thread on this
-    /// host.
+    /// `None` unless it is an open TCP connection or a UDP socket that is writable and has no error, and
+    /// whose reads wake no thread on this host.
     fn loan(&self, socket: SocketId) -> Option<Loan>;
+    /// Shows the datagrams of a socket that has a loan, each with its sender.
+    fn peek_datagrams(&self, socket: SocketId, visit: &mut dyn FnMut(&[u8], Option<SocketAddr>));
+    /// Whether a socket that has a loan can send datagrams to `to`, or else to its peer, without a change in
+    /// any socket on its host.
+    fn sends_unnoticed(&self, socket: SocketId, to: Option<SocketAddr>) -> bool;
+    /// While this number stays the same, so do the answers of [`Network::sends_unnoticed`].
+    fn routes_version(&self) -> u64;
     /// The sockets that have an address, including closed ones whose connection still exists.
     fn sockets(&self) -> Vec<SocketId>;
     /// The sockets whose waiters Linux would have woken since the last call, each with the events concerned.
     fn take_wakes(&self) -> Vec<(SocketId, i16)>;
 }
 
-/// What a program can do with a connection until its next wake.
+/// What a program can do with a socket until its next wake.
 #[derive(Clone, Copy, Debug)]
 pub struct Loan {
     /// What it can read.
     pub unread_bytes: usize,
-    /// What it can send without a change in the events of any socket on its host.
+    /// How many datagrams have those bytes.
+    pub datagrams: usize,
+    /// What it can send without a change in the events of any socket on its host. For UDP, this is the size
+    /// of each datagram.
     pub room_bytes: usize,
 }
 
 impl Loan {
     /// The socket's events.
     pub fn events(self) -> i16 {
-        if self.unread_bytes == 0 { WRITABLE } else { WRITABLE | READABLE }
+        if self.unread_bytes + self.datagrams == 0 { WRITABLE } else { WRITABLE | READABLE }
     }
 }
 

@@ -132,6 +132,9 @@ impl net::Network for Interface {
     }
 
     fn set(&self, id: SocketId, setting: Setting) {
+        if !self.is_stream(id) {
+            self.network.borrow_mut().routes_version += 1;
+        }
         match setting {
             Setting::PurgeErrors => self.network.borrow_mut().purge_refused(id),
             Setting::Uncork => self.network.borrow_mut().uncork(id),
@@ -158,7 +161,22 @@ impl net::Network for Interface {
     }
 
     fn loan(&self, id: SocketId) -> Option<Loan> {
-        self.network.borrow().loan(id)
+        let network = self.network.borrow();
+        if self.is_stream(id) { network.stream_loan(id) } else { network.datagram_loan(id) }
+    }
+
+    fn peek_datagrams(&self, id: SocketId, visit: &mut dyn FnMut(&[u8], Option<SocketAddr>)) {
+        for (bytes, envelope) in &self.network.borrow().sockets[&id].datagrams {
+            visit(bytes, envelope.map(|it| it.source));
+        }
+    }
+
+    fn sends_unnoticed(&self, id: SocketId, to: Option<SocketAddr>) -> bool {
+        self.network.borrow_mut().sends_unnoticed(id, to)
+    }
+
+    fn routes_version(&self) -> u64 {
+        self.network.borrow().routes_version
     }
 
     fn sockets(&self) -> Vec<SocketId> {

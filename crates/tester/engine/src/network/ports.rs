@@ -71,14 +71,17 @@ impl Network {
             return Err(Errno::ADDRINUSE);
         }
         self.bound.insert((port, id));
-        self.listening.extend((protocol == Protocol::Udp).then_some((port, id)));
+        if protocol == Protocol::Udp {
+            self.listening.insert((port, id));
+            self.routes_version += 1;
+        }
         Ok(())
     }
 
     pub(super) fn release_port(&mut self, id: SocketId) {
         let entry = (self.socket(id).local.port(), id);
         self.bound.remove(&entry);
-        self.listening.remove(&entry);
+        self.routes_version += u64::from(self.listening.remove(&entry));
     }
 
     /// Finds the way to an address, and gives the socket a port if it has none.
@@ -158,7 +161,7 @@ impl Network {
         }
     }
 
-    fn holds_port(&self, id: SocketId) -> bool {
+    pub(super) fn holds_port(&self, id: SocketId) -> bool {
         self.bound.contains(&(self.sockets[&id].local.port(), id))
     }
 

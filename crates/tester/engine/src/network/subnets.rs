@@ -26,6 +26,7 @@ impl Network {
         assert!(host.address.is_some(), "a host that shares the loopback addresses has no networks");
         host.address = attachments.first().map(|it| it.address).or(host.address);
         host.attachments = Some(attachments);
+        self.routes_version += 1;
         self.review_connections();
     }
 
@@ -42,6 +43,7 @@ impl Network {
     }
 
     pub(crate) fn set_running(&mut self, host: u32, is_running: bool) {
+        self.routes_version += 1;
         if let Some(host) = self.hosts.get_mut(&host) {
             host.is_running = is_running;
             host.misses.retain(|_| !is_running);

@@ -216,10 +216,10 @@ impl Network {
         self.sockets[&id].options.send_bytes_max.saturating_sub(self.unacknowledged(id))
     }
 
-    pub(super) fn loan(&self, id: SocketId) -> Option<Loan> {
+    pub(super) fn stream_loan(&self, id: SocketId) -> Option<Loan> {
         let socket = &self.sockets[&id];
         let is_master = |other: &Socket| other.owner == Owner::Master && other.state == Established;
-        let is_plain = (socket.protocol, socket.state) == (Protocol::Tcp, Established)
+        let is_plain = socket.state == Established
             && !(socket.is_read_shut || socket.is_write_shut)
             && socket.error.is_none()
             && socket.options.linger_seconds.is_none()
@@ -230,8 +230,8 @@ impl Network {
         // The loan outlasts the step, and what the peer has not read may count against the room by then.
         let reserve = socket.options.send_bytes_max.div_ceil(3) + other.received.len();
         let room_bytes = self.room(id).checked_sub(reserve)? / 2;
-        let loan =
-            Loan { unread_bytes: socket.received.len(), room_bytes: if is_local { 0 } else { room_bytes } };
+        let room_bytes = if is_local { 0 } else { room_bytes };
+        let loan = Loan { unread_bytes: socket.received.len(), datagrams: 0, room_bytes };
         debug_assert_eq!(loan.events(), self.stream_events(id));
         (!is_local || !other.is_congested).then_some(loan)
     }

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use ovid_stepper::net::{
-    Dispatch, ERROR, Envelope, Errno, FAILED, HANGUP, HOP_LIMIT, Protocol, READ_HANGUP, READABLE, Received,
-    SocketId, State, WRITABLE,
+    Dispatch, ERROR, Envelope, Errno, FAILED, HANGUP, HOP_LIMIT, Loan, Protocol, READ_HANGUP, READABLE,
+    Received, SocketId, State, WRITABLE,
 };
 
 use super::packets::{Datagram, Route};
@@ -18,6 +18,7 @@ impl Network {
         address: Option<SocketAddr>,
     ) -> Result<(), Errno> {
         let route = address.map(|address| self.route(id, address)).transpose()?;
+        self.routes_version += 1;
         let socket = self.socket(id);
         if let Some(route) = route {
             (socket.state, socket.local, socket.peer) =
@@ -61,7 +62,7 @@ impl Network {
         };
         let Route { host, destination, .. } = datagram.route;
         let length_max = match (datagram.dispatch.may_fragment, destination.is_ipv4()) {
-            (true, true) => 65_507,
+            (true, true) => V4_DATAGRAM_BYTES_MAX,
             (true, false) => 65_527,
             (false, true) => self.path_mtu((datagram.host, host), destination) - V4_HEADER_BYTES,
             (false, false) => self.path_mtu((datagram.host, host), destination) - V6_HEADER_BYTES,
@@ -126,6 +127,33 @@ impl Network {
             (!it.refused.is_empty(), ERROR),
         ];
         events.into_iter().fold(WRITABLE, |all, (holds, event)| if holds { all | event } else { all })
+    }
+
+    pub(super) fn datagram_loan(&self, id: SocketId) -> Option<Loan> {
+        let it = &self.sockets[&id];
+        let is_plain = !(it.is_read_shut || it.is_write_shut)
+            && it.error.is_none()
+            && it.refused.is_empty()
+            && it.corked.is_none();
+        let datagrams = it.datagrams.len();
+        let unread_bytes = it.datagram_bytes - datagrams * cost(&[]);
+        is_plain.then_some(Loan { unread_bytes, datagrams, room_bytes: V4_DATAGRAM_BYTES_MAX })
+    }
+
+    /// A datagram to a closed port of its own host goes unnoticed too, unless its sender is connected.
+    pub(super) fn sends_unnoticed(&mut self, id: SocketId, to: Option<SocketAddr>) -> bool {
+        if !self.holds_port(id) {
+            return false;
+        }
+        let Ok(datagram) = self.begin_datagram(id, Dispatch { to, ..Dispatch::default() }) else {
+            return false;
+        };
+        let Route { host, source, destination } = datagram.route;
+        let receiver = |from, to| self.receiver(host, Protocol::Udp, from, to);
+        host != datagram.host
+            || destination != NAME_SERVER.into()
+                && receiver(source, destination).is_none()
+                && receiver(destination, source).is_none_or(|it| self.sockets[&it].peer.is_none())
     }
 
     /// Adds a datagram to a socket's queue. Returns whether there was room.
@@ -297,6 +325,7 @@ fn cost(bytes: &[u8]) -> usize {
 
 /// Beyond this, datagrams are dropped, as by a router with a full queue.
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+const V4_DATAGRAM_BYTES_MAX: usize = 65_507;
 /// The header of IP, and that of UDP or ICMP.
 const V4_HEADER_BYTES: usize = 28;
 const V6_HEADER_BYTES: usize = 48;

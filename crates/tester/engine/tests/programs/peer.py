@@ -29,7 +29,7 @@ def attempt(name, action):
         result = action()
     except BlockingIOError:
         result = "again"
-    except (FileExistsError, FileNotFoundError) as error:
+    except (FileExistsError, FileNotFoundError, ConnectionError) as error:
         result = error.strerror
     say(name, result if not isinstance(result, bytes) else (len(result), sum(result)), time.monotonic_ns())
 
@@ -107,6 +107,57 @@ def consume(reader):
         attempt("await", partial(os.read, reader, 5000))
 
 
+def gossip(own, addresses):
+    """Sends datagrams to the other host, to this one and to closed ports, and waits for them in several ways."""
+    poller = select.poll()
+    for each in own:
+        poller.register(each, select.POLLIN)
+
+    def data():
+        return rng.randbytes(rng.choice((0, 1, 1, 30, 30, 30, 9000)))
+
+    def summary(received):
+        return len(received[0]), sum(received[0]), *received[1:]
+
+    def selected(timeout):
+        ready = select.select(own, own[: rng.randrange(9) // 8], own[:1], timeout)
+        return [[each.fileno() for each in part] for part in ready]
+
+    def scattered(each):
+        buffers = [bytearray(3), bytearray(0), bytearray(rng.choice((5, 99)))]
+        return each.recvmsg_into(buffers, 64), sum(map(sum, buffers))
+
+    actions = {
+        "sendto": lambda each: each.sendto(data(), rng.choice(addresses)),
+        "sendmsg": lambda each: each.sendmsg([b"a", b"", data()], [], 0, rng.choice(addresses)),
+        "to peer": lambda _: own[1].send(data()),
+        "recvfrom": lambda each: summary(each.recvfrom(rng.choice((5, 9999)))),
+        "recvmsg": scattered,
+        "readv": lambda each: os.readv(each.fileno(), [bytearray(2), bytearray(40)]),
+        "select": lambda _: selected(rng.choice((0, 0.001))),
+        "datagram poll": lambda _: poller.poll(rng.randint(0, 1)),
+    }
+    for _ in range(1200):
+        name = rng.choice(list(actions))
+        attempt(name, lambda name=name: actions[name](rng.choice(own)))
+
+
+def visit():
+    """Opens and closes a port, so that the datagrams to it sometimes reach a socket of their own host."""
+    while True:
+        with new_datagram_socket(7105) as visitor:
+            visitor.setblocking(True)
+            for _ in range(2):
+                attempt("visit", lambda: visitor.recv(99))
+        time.sleep(0.02)
+
+
+def new_datagram_socket(port, family=socket.AF_INET):
+    created = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    created.bind(("", port))
+    return created
+
+
 def new_channels():
     counters = [[os.eventfd(0, flags)] * 2 for flags in (0, os.EFD_SEMAPHORE)]
     return [*counters, os.pipe(), [end.detach() for end in socket.socketpair()]]
@@ -129,6 +180,17 @@ for each in mixed:
 common = select.epoll()
 for part in (mixed, mixed[:4], mixed[:4] + mixed[6:]):
     threading.Thread(target=juggle, args=[[each.fileno() for each in part], common], daemon=True).start()
+# One socket is connected to a port that is often closed, and one wants control messages.
+datagrams = [new_datagram_socket(port) for port in (7100, 7101, 7102)]
+datagrams[1].connect(("10.0.10.1", 7105))
+datagrams[2].setsockopt(socket.IPPROTO_IP, socket.IP_RECVTOS, 1)
+targets = [(f"10.0.10.{host}", port) for host in (1, 2) for port in (7100, 7102, 7103, 7105)]
+threading.Thread(target=gossip, args=[datagrams, targets], daemon=True).start()
+mapped = [(f"::ffff:{host}", port) for host, port in targets]
+datagrams = [new_datagram_socket(port, socket.AF_INET6) for port in (7103, 7104)]
+datagrams[1].connect(mapped[0])
+threading.Thread(target=gossip, args=[datagrams, mapped], daemon=True).start()
+threading.Thread(target=visit, daemon=True).start()
 for _ in range(2):
     threading.Thread(target=block, args=[incoming[3]], daemon=True).start()
 threading.Thread(target=poll, args=[incoming[:2], select.EPOLLIN], daemon=True).start()

@@ -143,7 +143,9 @@ extern "C" fn dispatch() -> ! {
     }
     while let Some(slot) = next_thread() {
         let (thread, context) = (shared.slot(slot), shared.context(slot));
-        if !thread.is_in_guest.get() || thread.process.get() != caller.process.get() {
+        // Only the stepper can complete a call that waits for files.
+        let is_waiting = thread.phase.get() == Phase::READY;
+        if !thread.is_in_guest.get() || is_waiting || thread.process.get() != caller.process.get() {
             shared.chosen.set(slot);
             break;
         }
@@ -162,8 +164,8 @@ fn continue_call(context: &Context, base: u64) {
     let ((call, arguments), after) = (call_of(context), context.registers[RIP].get());
     let answer = if is_quick(call, arguments) {
         shared().answer(call, arguments, &Own)
-    } else if let Some(result) = sockets::attempt(call, arguments) {
-        result.map(|count| Some(count.cast_signed() as i64))
+    } else if let Some(answer) = sockets::attempt(call, arguments) {
+        answer
     } else {
         shared().is_admitted.set(true);
         switch_to(context, base, call, after - 2);

@@ -109,6 +109,12 @@ impl Clock {
         Ok(self.origin(clock)? + now_ns)
     }
 
+    /// Reads the calendar, and returns the virtual time for which the reading stands.
+    pub(crate) fn read_calendar(&self) -> u64 {
+        let origin_ns = self.origin(REALTIME).unwrap_or(0);
+        self.read(REALTIME).map_or(0, |time_ns| time_ns - origin_ns)
+    }
+
     /// A time that is no earlier than any reading of the monotonic clocks so far, and earlier than the next.
     pub(crate) fn between_readings(&self) -> u64 {
         self.monotonic_ns.get().min(FOREVER_NS).max(self.now() / 1000 * 1000)

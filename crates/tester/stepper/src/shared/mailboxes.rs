@@ -6,6 +6,10 @@
 //!
 //! A write to a channel also changes its reader, and may wake a thread. After one, the guest only continues
 //! to write there. It leaves all other files, and the choice of the next thread, to the stepper.
+//!
+//! The guest sends datagrams only to *destinations* at which the stepper has found that nothing on this host
+//! would notice them. A call that has to wait ends its thread's turn, and is logged too. The stepper then
+//! takes the wait over, and completes the call.
 
 use core::cell::Cell;
 
@@ -17,17 +21,21 @@ pub(crate) struct Mailboxes {
     pub(crate) plain_set: Cell<u32>,
     /// Whether any thread waits for an epoll set. Only the stepper can wake it.
     pub(crate) is_set_awaited: Flag,
+    /// Whether a call that concerns only network sockets needs none of the stepper's work on other files.
+    pub(crate) are_files_quiet: Flag,
     /// The mailbox of the channel that the guest has written to, or 0.
     pub(crate) written_channel: Cell<u32>,
     /// The number of entries in the log, and of those that the stepper has repeated.
     pub(crate) logged: Cell<usize>,
     pub(crate) settled: Cell<usize>,
     pub(crate) sent_bytes: Cell<usize>,
-    pub(crate) log: [Cell<Transfer>; LOG_ENTRIES],
+    pub(crate) log: [Cell<Entry>; LOG_ENTRIES],
     pub(crate) outbox: Buffer,
     pub(crate) inbox: Buffer,
     /// A direct-mapped cache of the processes' descriptors.
     routes: [Cell<Route>; ROUTES],
+    /// Another direct-mapped cache.
+    destinations: [Cell<Destination>; DESTINATIONS],
     sockets: [Cell<Mailbox>; SOCKETS_MAX],
 }
 
@@ -53,16 +61,54 @@ pub(crate) struct Mailbox {
     pub(crate) room_bytes: u32,
 }
 
+/// Precedes each datagram in the inbox, and counts towards the unread bytes.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub(crate) struct Transfer {
-    /// `number::READ` or `number::WRITE`.
-    pub(crate) call: i64,
-    pub(crate) at_ns: u64,
+pub(crate) struct DatagramHeader {
+    pub(crate) length: u32,
+    pub(crate) source_length: u32,
+    /// A `sockaddr_in` or a `sockaddr_in6`.
+    pub(crate) source: [u8; 28],
+}
+
+/// A UDP socket, and an address to which the guest may send from it.
+#[repr(C)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Destination {
+    socket: u32,
+    /// The significant words of a `sockaddr`. They are all 0 for the socket's peer.
+    address: [u32; 6],
+}
+
+/// A call that the guest has answered.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Entry {
+    pub(crate) operation: Operation,
     pub(crate) file: i32,
-    /// Where the bytes of a write are in the outbox.
+    /// Where its bytes are in the outbox. A read has only a length.
     pub(crate) start: u32,
-    pub(crate) length: usize,
+    pub(crate) length: u32,
+    pub(crate) at_ns: u64,
+    /// The slot of a thread that waits, or that of a datagram's destination.
+    pub(crate) slot: usize,
+    /// The deadline of a wait, or a datagram's reading of the calendar.
+    pub(crate) time_ns: u64,
+}
+
+/// It is no enum, because the program can store any number.
+#[repr(transparent)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Operation(u32);
+
+impl Operation {
+    pub(crate) const READ: Self = Self(1);
+    pub(crate) const WRITE: Self = Self(2);
+    pub(crate) const SEND_DATAGRAM: Self = Self(3);
+    /// A read of a network socket waits.
+    pub(crate) const AWAIT_INPUT: Self = Self(4);
+    /// A `poll`, a `select` or an `epoll_wait` waits. The bytes are an array of `pollfd`.
+    pub(crate) const AWAIT_FILES: Self = Self(5);
 }
 
 #[repr(transparent)]
@@ -77,6 +123,32 @@ impl Mailboxes {
     pub(crate) fn route(&self, process: i32, file: i32) -> &Cell<Route> {
         &self.routes[process.wrapping_mul(163).wrapping_add(file).cast_unsigned() as usize % ROUTES]
     }
+
+    pub(crate) fn destination(&self, slot: usize) -> &Cell<Destination> {
+        &self.destinations[slot % DESTINATIONS]
+    }
+}
+
+impl Destination {
+    /// `word` reads a `sockaddr` of `length` bytes. `None` if that is no whole Internet address.
+    pub(crate) fn new(socket: u32, length: usize, word: impl Fn(usize) -> u32) -> Option<Self> {
+        let count = match (length, (length >= 8).then(|| word(0) as u16)) {
+            (0, _) => 0,
+            (_, Some(AF_INET)) => 2,
+            (24.., Some(AF_INET6)) => 6,
+            _ => return None,
+        };
+        Some(Self {
+            socket,
+            address: core::array::from_fn(|index| if index < count { word(index) } else { 0 }),
+        })
+    }
+
+    /// Consecutive ports and consecutive addresses get different slots.
+    pub(crate) fn slot(self) -> usize {
+        let sum = self.address.iter().fold(0, |sum: u32, word| sum.wrapping_add(word.swap_bytes()));
+        sum.wrapping_add(self.socket.wrapping_mul(163)) as usize % DESTINATIONS
+    }
 }
 
 impl Mailbox {
@@ -89,6 +161,10 @@ impl Mailbox {
     pub(crate) const COUNTER: u16 = 8;
     pub(crate) const PIPE: u16 = 16;
     pub(crate) const UNIX: u16 = 32;
+    /// It is a UDP socket.
+    pub(crate) const DATAGRAMS: u16 = 64;
+    /// A blocking read has a timeout.
+    pub(crate) const TIMED: u16 = 128;
 }
 
 impl Buffer {
@@ -101,4 +177,9 @@ impl Buffer {
 pub(crate) const SOCKETS_MAX: usize = 50_001;
 pub(crate) const LOG_ENTRIES: usize = 256;
 pub(crate) const BUFFER_BYTES: usize = 128 << 10;
+/// The events that make a descriptor ready in each of the three sets of `select`.
+pub(crate) const SELECTED_EVENTS: [u16; 3] = [0x19, 0xc, 0x2];
+pub(crate) const AF_INET: u16 = 2;
+pub(crate) const AF_INET6: u16 = 10;
 const ROUTES: usize = 1 << 14;
+const DESTINATIONS: usize = 512;

@@ -35,11 +35,10 @@ pub(crate) fn is_worth_patching(call: i64, arguments: [u64; 6]) -> bool {
 
 /// Whether the guest can answer a call if its files have mailboxes.
 pub(crate) fn uses_mailboxes(call: i64) -> bool {
-    matches!(call, number::READ | number::RECVFROM | number::WRITE | number::WRITEV | number::SENDTO)
-        || matches!(
-            call,
-            number::EPOLL_CTL | number::EPOLL_WAIT | number::EPOLL_PWAIT | number::POLL | number::PPOLL
-        )
+    matches!(call, number::READ | number::READV | number::RECVFROM | number::RECVMSG)
+        || matches!(call, number::WRITE | number::WRITEV | number::SENDTO | number::SENDMSG)
+        || matches!(call, number::EPOLL_CTL | number::EPOLL_WAIT | number::EPOLL_PWAIT)
+        || matches!(call, number::POLL | number::PPOLL | number::SELECT | number::PSELECT6)
 }
 
 /// Whether no other thread can tell that one of these calls has happened.
@@ -219,14 +218,17 @@ pub(crate) mod number {
     pub(crate) const POLL: i64 = [7, -2][ARCH];
     pub(crate) const RT_SIGPROCMASK: i64 = [14, 135][ARCH];
     pub(crate) const PREAD64: i64 = [17, 67][ARCH];
+    pub(crate) const READV: i64 = [19, 65][ARCH];
     pub(crate) const WRITEV: i64 = [20, 66][ARCH];
     pub(crate) const ACCESS: i64 = [21, -13][ARCH];
+    pub(crate) const SELECT: i64 = [23, -3][ARCH];
     pub(crate) const SCHED_YIELD: i64 = [24, 124][ARCH];
     pub(crate) const NANOSLEEP: i64 = [35, 101][ARCH];
     pub(crate) const GETPID: i64 = [39, 172][ARCH];
     pub(crate) const SENDTO: i64 = [44, 206][ARCH];
     pub(crate) const RECVFROM: i64 = [45, 207][ARCH];
     pub(crate) const SENDMSG: i64 = [46, 211][ARCH];
+    pub(crate) const RECVMSG: i64 = [47, 212][ARCH];
     pub(crate) const READLINK: i64 = [89, -14][ARCH];
     pub(crate) const GETTID: i64 = [186, 178][ARCH];
     pub(crate) const FUTEX: i64 = [202, 98][ARCH];
@@ -236,6 +238,7 @@ pub(crate) mod number {
     pub(crate) const EPOLL_CTL: i64 = [233, 21][ARCH];
     pub(crate) const OPENAT: i64 = [257, 56][ARCH];
     pub(crate) const NEWFSTATAT: i64 = [262, 79][ARCH];
+    pub(crate) const PSELECT6: i64 = [270, 72][ARCH];
     pub(crate) const PPOLL: i64 = [271, 73][ARCH];
     pub(crate) const EPOLL_PWAIT: i64 = [281, 22][ARCH];
 }

@@ -1,5 +1,5 @@
 //! Tells the guest which descriptors lead to which [`mailboxes`](crate::shared::mailboxes), and repeats its
-//! transfers.
+//! calls.
 
 use std::cell::Cell;
 use std::os::fd::RawFd;
@@ -7,11 +7,16 @@ use std::os::fd::RawFd;
 use super::Kernel;
 use super::injection::TAMPERED;
 use super::open_files::File;
+use super::table::{self, Flag};
+use super::threads::{Interest, State, Until, Wait};
 use crate::channels::envelopes::Envelope;
 use crate::host::ProcessIds as _;
+use crate::host::call::Call;
 use crate::host::tracee::Tracee;
-use crate::shared::mailboxes::{LOG_ENTRIES, Route, Transfer};
-use crate::shared::quick::number;
+use crate::net::{Dispatch, SocketId};
+use crate::shared::NEVER;
+use crate::shared::clock::FOREVER_NS;
+use crate::shared::mailboxes::{Entry, LOG_ENTRIES, Operation, Route};
 
 impl Kernel {
     /// Prepares the mailboxes for the running process.
@@ -23,6 +28,7 @@ impl Kernel {
         all.settled.set(0);
         all.sent_bytes.set(0);
         all.written_channel.set(0);
+        all.are_files_quiet.set(!self.storage.has_closes_to_report());
         let process = self.task().tracee;
         all.plain_set.set(match self.descriptors.emulated(process, self.progress.latest_epoll) {
             Some(File::Epoll(epoll)) if epoll.is_plain(process) => epoll.set,
@@ -36,15 +42,18 @@ impl Kernel {
         }
     }
 
-    /// Repeats the transfers of a process that has stopped. A forged entry can only do what a call could.
+    /// Repeats the calls of a process that has stopped. A forged entry can only do what a call could.
     pub(super) fn settle_transfers(&mut self, tracee: Tracee) {
         let all = &self.shared.mailboxes;
-        let logged = all.logged.get().min(LOG_ENTRIES);
+        let mut logged = all.logged.get().min(LOG_ENTRIES);
+        // The guest may still be running on behalf of that thread.
+        if self.trailing_wait().is_some() {
+            logged -= 1;
+        }
         let unsettled = all.settled.replace(logged)..logged;
         let may_wake = !unsettled.is_empty() && all.written_channel.get() != 0;
         for index in unsettled {
-            let transfer = self.shared.mailboxes.log[index].get();
-            if self.repeat(tracee, transfer) != Some(transfer.length) {
+            if self.repeat(tracee, self.shared.mailboxes.log[index].get()).is_none() {
                 return self.fail(TAMPERED);
             }
         }
@@ -54,37 +63,91 @@ impl Kernel {
         }
     }
 
-    /// Returns the number of bytes. The guest has already updated the mailbox.
-    fn repeat(
-        &mut self,
-        tracee: Tracee,
-        Transfer { call, at_ns, file, start, length }: Transfer,
-    ) -> Option<usize> {
-        let sent = || {
-            Some(
-                self.shared
-                    .mailboxes
-                    .outbox
-                    .part(start as usize, length)?
-                    .iter()
-                    .map(Cell::get)
-                    .collect::<Vec<_>>(),
-            )
-        };
-        match (self.descriptors.emulated(tracee, file)?, call) {
-            (File::Socket(it), number::READ) => {
-                Some(self.net.network().receive(it.id, length, false).ok()?.0.len())
-            }
-            (File::Socket(it), _) => {
-                let bytes = sent()?;
-                self.streams.record_sent(at_ns, &bytes);
-                self.storage.files.table().note_message();
-                self.net.network().send(it.id, &bytes, None).ok()
-            }
-            (File::Channel(it), number::READ) => Some(it.table().read_bytes(it.id, length).ok()?.len()),
-            (File::Channel(it), _) => it.table().write(it.id, &sent()?, Envelope::default()).ok(),
-            _ => None,
+    /// Call this when a turn has ended, which a wait in the guest may have caused.
+    pub(crate) fn settle_wait(&mut self) {
+        let Some(entry) = self.trailing_wait() else { return };
+        let all = &self.shared.mailboxes;
+        all.logged.set(0);
+        all.settled.set(0);
+        let tracee = self.tasks.get(&self.current).map(|task| task.tracee);
+        if tracee.is_some_and(|tracee| self.begin_wait(tracee, entry).is_none()) {
+            self.fail(TAMPERED);
         }
+    }
+
+    /// The log's last entry, if it is a new wait of the thread that has run last.
+    fn trailing_wait(&self) -> Option<Entry> {
+        let all = &self.shared.mailboxes;
+        let last = all.log.get(all.settled.get()..all.logged.get())?.last()?.get();
+        let is_wait = matches!(last.operation, Operation::AWAIT_INPUT | Operation::AWAIT_FILES);
+        (is_wait && last.slot == self.shared.current.get()).then_some(last)
+    }
+
+    /// `None` unless the call has the result that the guest has given it. The guest has already updated the
+    /// mailbox.
+    fn repeat(&mut self, tracee: Tracee, entry: Entry) -> Option<()> {
+        if matches!(entry.operation, Operation::AWAIT_INPUT | Operation::AWAIT_FILES) {
+            return self.begin_wait(tracee, entry).filter(|()| entry.slot != self.shared.current.get());
+        }
+        let length = entry.length as usize;
+        let count = match (self.descriptors.emulated(tracee, entry.file)?, entry.operation) {
+            (File::Socket(it), Operation::READ) => {
+                self.net.network().receive(it.id, length, false).ok()?.0.len()
+            }
+            (File::Socket(it), Operation::WRITE | Operation::SEND_DATAGRAM) => {
+                self.repeat_send(it.id, entry)?
+            }
+            (File::Channel(it), Operation::READ) => it.table().read_bytes(it.id, length).ok()?.len(),
+            (File::Channel(it), Operation::WRITE) => {
+                it.table().write(it.id, &self.bytes_of(entry)?, Envelope::default()).ok()?
+            }
+            _ => return None,
+        };
+        (count == length).then_some(())
+    }
+
+    fn repeat_send(&mut self, id: SocketId, entry: Entry) -> Option<usize> {
+        let bytes = self.bytes_of(entry)?;
+        self.streams.record_sent(entry.at_ns, &bytes);
+        self.storage.files.table().note_message();
+        if entry.operation == Operation::WRITE {
+            return self.net.network().send(id, &bytes, None).ok();
+        }
+        let (_, to) = self.net.destination(entry.slot).filter(|&(sender, _)| sender == id)?;
+        let dispatch = Dispatch { to, sent_ns: entry.time_ns.min(FOREVER_NS), ..Dispatch::default() };
+        self.net.network().send_datagram(id, &bytes, dispatch).ok()
+    }
+
+    /// Takes over a wait that has begun in the guest.
+    fn begin_wait(&mut self, tracee: Tracee, entry: Entry) -> Option<()> {
+        self.tasks.get(&entry.slot).filter(|it| it.tracee == tracee && matches!(it.state, State::Free))?;
+        let call = Call { tracee, process: tracee, registers: self.saved_registers(entry.slot) };
+        let until = if entry.operation == Operation::AWAIT_INPUT {
+            INPUT_CALLS.contains(&call.number()).then_some(())?;
+            let socket = self.descriptors.socket(tracee, entry.file)?;
+            let interest =
+                Interest { events: socket.ending_events(libc::POLLIN), file: File::Socket(socket) };
+            Until::Socket { interest, done: 0, unread_min: 0 }
+        } else {
+            table::row(call.number()).has(Flag::Polling).then_some(())?;
+            let interest = |&bytes| {
+                let word = u64::from_le_bytes(bytes);
+                Some(Interest {
+                    file: self.descriptors.emulated(tracee, word as i32)?.clone(),
+                    events: (word >> 32) as i16,
+                })
+            };
+            Until::Files(self.bytes_of(entry)?.as_chunks().0.iter().map(interest).collect::<Option<_>>()?)
+        };
+        let deadline_ns = (entry.time_ns != NEVER).then(|| entry.time_ns.min(2 * FOREVER_NS));
+        let wait = Wait { closes: self.descriptors.closes(), ..Wait::new(&call, until, deadline_ns) };
+        self.tasks.get_mut(&entry.slot)?.state = State::Waiting(Box::new(wait));
+        Some(())
+    }
+
+    fn bytes_of(&self, entry: Entry) -> Option<Vec<u8>> {
+        let cells = self.shared.mailboxes.outbox.part(entry.start as usize, entry.length as usize)?;
+        Some(cells.iter().map(Cell::get).collect())
     }
 
     fn update_route(&self, tracee: Tracee, file: RawFd) {
@@ -98,3 +161,5 @@ impl Kernel {
         });
     }
 }
+
+const INPUT_CALLS: [i64; 4] = [libc::SYS_read, libc::SYS_readv, libc::SYS_recvfrom, libc::SYS_recvmsg];

@@ -5,6 +5,7 @@
 //! only by a call of the program, which marks it as stale, or with a wake.
 
 use std::cell::{OnceCell, RefCell, RefMut};
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ovid_sorted::SortedMap;
@@ -12,8 +13,9 @@ use ovid_sorted::SortedMap;
 use super::area::Area;
 use crate::Files;
 use crate::channels::{Channels, Id, Kind, News};
+use crate::host::socket::Address;
 use crate::net::{DRAINED, FAILED, Network, SocketId, State};
-use crate::shared::mailboxes::{BUFFER_BYTES, Mailbox, SOCKETS_MAX};
+use crate::shared::mailboxes::{BUFFER_BYTES, DatagramHeader, Destination, Mailbox, SOCKETS_MAX};
 
 pub(crate) struct NetworkStack {
     /// Only a server has one.
@@ -39,6 +41,10 @@ struct Table {
     /// The mailboxes that have got a part of the inbox, and the end of the last part.
     lent: Vec<u32>,
     lent_bytes: usize,
+    /// The true contents of the guest's destinations, by slot, and the network's version when they were
+    /// last checked.
+    destinations: SortedMap<usize, (SocketId, Option<SocketAddr>)>,
+    routes_version: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,8 +56,18 @@ pub(crate) enum Source {
 #[derive(Clone, Copy)]
 struct Owner {
     id: Source,
-    is_blocking: bool,
+    usage: Usage,
     is_stale: bool,
+}
+
+/// What the mailbox of a network socket depends on, besides the network.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Usage {
+    /// Those of the mailbox's flags that follow from the socket's protocol, mode and options.
+    pub(super) flags: u16,
+    /// Whether its options let the guest transfer data.
+    pub(super) is_plain: bool,
+    pub(super) family: i32,
 }
 
 impl NetworkStack {
@@ -103,10 +119,10 @@ impl NetworkStack {
     }
 
     /// The index of a socket's mailbox, which it gets now if it has none. `None` if all are in use.
-    pub(super) fn mailbox_of(&self, id: Source, is_blocking: bool) -> Option<u32> {
+    pub(super) fn mailbox_of(&self, id: Source, usage: Usage) -> Option<u32> {
         let mut table = self.table.borrow_mut();
         let index = table.indexes.get(&id).copied().or_else(|| table.add(id))?;
-        table.owner(index)?.is_blocking = is_blocking;
+        table.owner(index)?.usage = usage;
         table.mark_stale(index);
         Some(index)
     }
@@ -119,7 +135,36 @@ impl NetworkStack {
         }
     }
 
+    /// Lets the guest send a socket's further datagrams to the `sockaddr` in `given`, which stands for `to`.
+    pub(crate) fn add_destination(&self, id: SocketId, given: &[u8], to: Option<SocketAddr>) {
+        let mut table = self.table.borrow_mut();
+        let word = |index: usize| u32::from_ne_bytes(given.as_chunks().0[index]);
+        if let Some(&index) = table.indexes.get(&Source::Socket(id))
+            && let Some(destination) = Destination::new(index, given.len(), word)
+            && self.network().sends_unnoticed(id, to)
+        {
+            table.destinations.insert(destination.slot(), (id, to));
+            self.shared.mailboxes.destination(destination.slot()).set(destination);
+        }
+    }
+
+    /// The socket and the address of a destination. The slot may be forged.
+    pub(super) fn destination(&self, slot: usize) -> Option<(SocketId, Option<SocketAddr>)> {
+        self.table.borrow().destinations.get(&slot).copied()
+    }
+
+    fn retain_destinations(&self, table: &mut Table, keeps: impl Fn(SocketId, Option<SocketAddr>) -> bool) {
+        table.destinations.retain(|&slot, &mut (id, to)| {
+            let is_kept = keeps(id, to);
+            if !is_kept {
+                self.shared.mailboxes.destination(slot).take();
+            }
+            is_kept
+        });
+    }
+
     pub(crate) fn close(&self, id: SocketId) {
+        self.retain_destinations(&mut self.table.borrow_mut(), |other, _| other != id);
         self.remove_mailbox(Source::Socket(id));
         self.network().close(id);
     }
@@ -172,12 +217,16 @@ impl NetworkStack {
         if table.lent.is_empty() {
             table.lent_bytes = 0;
         }
+        if !table.destinations.is_empty() && table.routes_version != self.network().routes_version() {
+            table.routes_version = self.network().routes_version();
+            self.retain_destinations(&mut table, |id, to| self.network().sends_unnoticed(id, to));
+        }
         while let Some(index) = table.stale.pop() {
             let Some(owner) = table.owner(index) else { continue };
             owner.is_stale = false;
             let owner = *owner;
             all.mailbox(index).set(match owner.id {
-                Source::Socket(id) => self.fill(&mut table, index, id, owner.is_blocking),
+                Source::Socket(id) => self.fill(&mut table, index, id, owner.usage),
                 Source::Channel(id) => self.fill_for_channel(&mut table, index, id),
             });
         }
@@ -214,26 +263,47 @@ impl NetworkStack {
         mailbox
     }
 
-    fn fill(&self, table: &mut Table, index: u32, id: SocketId, is_blocking: bool) -> Mailbox {
-        let flags = Mailbox::KNOWN | if is_blocking { Mailbox::BLOCKING } else { 0 };
-        let mut mailbox = Mailbox { flags, ..Mailbox::default() };
+    fn fill(&self, table: &mut Table, index: u32, id: SocketId, usage: Usage) -> Mailbox {
+        let mut mailbox = Mailbox { flags: Mailbox::KNOWN | usage.flags, ..Mailbox::default() };
         let Some(loan) = self.network().loan(id) else {
             let is_idle = self.network().events(id) == 0 && self.network().status(id).state == State::Listen;
             return if is_idle { mailbox } else { Mailbox::default() };
         };
         mailbox.events = loan.events() as u16;
+        if !usage.is_plain {
+            return mailbox;
+        }
         mailbox.room_bytes = loan.room_bytes.min(u32::MAX as usize) as u32;
-        if loan.unread_bytes <= LOAN_BYTES_MAX {
+        let unread_bytes = loan.unread_bytes + loan.datagrams * size_of::<DatagramHeader>();
+        if unread_bytes <= LOAN_BYTES_MAX {
             mailbox.flags |= Mailbox::LENT;
-            mailbox.unread_bytes = loan.unread_bytes as u32;
+            mailbox.unread_bytes = unread_bytes as u32;
         }
         if mailbox.unread_bytes > 0 {
-            let (bytes, ..) =
-                self.network().receive(id, loan.unread_bytes, true).expect("it has unread bytes");
+            let bytes = if loan.datagrams == 0 {
+                self.network().receive(id, unread_bytes, true).expect("it has unread bytes").0
+            } else {
+                self.encode_datagrams(id, usage.family)
+            };
+            assert_eq!(bytes.len(), unread_bytes, "a loan is exact");
             mailbox.start = self.put_in_inbox(table, &bytes);
             table.lent.push(index);
         }
         mailbox
+    }
+
+    /// A socket's datagrams, each behind its [`DatagramHeader`].
+    fn encode_datagrams(&self, id: SocketId, family: i32) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        self.network().peek_datagrams(id, &mut |bytes, source| {
+            let source = source.map(|source| Address::inet(source, family).0).unwrap_or_default();
+            let header_end = encoded.len() + size_of::<DatagramHeader>();
+            encoded.extend([bytes.len(), source.len()].map(|it| (it as u32).to_ne_bytes()).as_flattened());
+            encoded.extend(source);
+            encoded.resize(header_end, 0);
+            encoded.extend(bytes);
+        });
+        encoded
     }
 
     /// Returns where the bytes start. If the inbox is full, all earlier loans end.
@@ -268,7 +338,7 @@ impl Table {
         }
         let index = self.free.pop()?;
         let previous =
-            self.owners[index as usize - 1].replace(Owner { id, is_blocking: true, is_stale: false });
+            self.owners[index as usize - 1].replace(Owner { id, usage: Usage::default(), is_stale: false });
         assert!(previous.is_none(), "a free mailbox has no owner");
         self.indexes.insert(id, index);
         Some(index)

@@ -7,17 +7,18 @@ use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
 
-use libc::{AF_INET, AF_INET6, AF_NETLINK, EPOLLET, EPOLLONESHOT, POLLIN, c_int, pollfd};
+use libc::{AF_INET, AF_INET6, AF_NETLINK, EPOLLET, EPOLLONESHOT, POLLIN, SOL_SOCKET, c_int, pollfd};
 use ovid_sorted::SortedMap;
 
 use super::area::Area;
-use super::network_stack::{NetworkStack, Source};
+use super::network_stack::{NetworkStack, Source, Usage};
 use super::terminals::End;
 use crate::channels::{Channels, Id, Kind, Mode};
 use crate::host::socket::Address;
 use crate::host::sockets::check_family;
 use crate::host::tracee::{Errno, Tracee};
-use crate::net::{Network, Protocol, SocketId, Status};
+use crate::net::{FAILED, Network, Protocol, SocketId, Status};
+use crate::shared::mailboxes::Mailbox;
 use crate::sys::{Descriptor, EpollEvent};
 
 /// An open file of the program.
@@ -153,7 +154,22 @@ impl Socket {
     }
 
     pub(crate) fn mailbox(&self) -> Option<u32> {
-        self.stack.mailbox_of(Source::Socket(self.id), self.is_blocking.get())
+        let options = self.options.borrow();
+        let is_datagram = self.protocol == Protocol::Udp;
+        let is_timed =
+            options.get(&(SOL_SOCKET, libc::SO_RCVTIMEO)).is_some_and(|it| it.iter().any(|&byte| byte != 0));
+        let flag = |holds, flag| if holds { flag } else { 0 };
+        let flags = flag(self.is_blocking.get(), Mailbox::BLOCKING)
+            | flag(is_datagram, Mailbox::DATAGRAMS)
+            | flag(is_timed, Mailbox::TIMED);
+        let is_plain =
+            !is_datagram || self.family != AF_NETLINK && options.keys().all(|it| PLAIN_OPTIONS.contains(it));
+        self.stack.mailbox_of(Source::Socket(self.id), Usage { flags, is_plain, family: self.family })
+    }
+
+    /// The events that end a call's wait for `events`.
+    pub(crate) fn ending_events(&self, events: i16) -> i16 {
+        events | libc::POLLHUP | if self.protocol == Protocol::Udp { FAILED } else { libc::POLLERR }
     }
 
     /// The form in which the program gets an address. A Netlink message comes from the kernel.
@@ -207,7 +223,7 @@ impl Channel {
     }
 
     pub(crate) fn mailbox(&self) -> Option<u32> {
-        self.stack.mailbox_of(Source::Channel(self.id), !self.mode().is_nonblocking)
+        self.stack.mailbox_of(Source::Channel(self.id), Usage::default())
     }
 
     pub(crate) fn mailbox_flags(&self) -> u16 {
@@ -349,3 +365,19 @@ impl Other {
 pub(crate) fn netlink_address(port: i32) -> Address {
     Address([AF_NETLINK, port, 0].map(i32::to_ne_bytes).concat())
 }
+
+/// The options of a UDP socket that select no control message, and change nothing about a datagram that is
+/// sent. Java sets the last three on every socket.
+const PLAIN_OPTIONS: [(c_int, c_int); 11] = [
+    (SOL_SOCKET, libc::SO_REUSEADDR),
+    (SOL_SOCKET, libc::SO_REUSEPORT),
+    (SOL_SOCKET, libc::SO_BROADCAST),
+    (SOL_SOCKET, libc::SO_SNDBUF),
+    (SOL_SOCKET, libc::SO_RCVBUF),
+    (SOL_SOCKET, libc::SO_SNDTIMEO),
+    (SOL_SOCKET, libc::SO_RCVTIMEO),
+    (libc::IPPROTO_IPV6, libc::IPV6_V6ONLY),
+    (libc::IPPROTO_IP, libc::IP_MULTICAST_ALL),
+    (libc::IPPROTO_IPV6, libc::IPV6_MULTICAST_ALL),
+    (libc::IPPROTO_IPV6, libc::IPV6_MULTICAST_HOPS),
+];

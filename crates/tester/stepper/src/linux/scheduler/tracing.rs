@@ -43,6 +43,7 @@ impl Stepper {
             // A death or a failure has been recorded where it was noticed.
             debug!("stepper: turn cut short slot={slot}: {error}");
         }
+        self.kernel.settle_wait();
         if let Some(task) = self.kernel.tasks.get_mut(&self.kernel.current) {
             task.real_time += coarse_now().saturating_sub(began);
         }

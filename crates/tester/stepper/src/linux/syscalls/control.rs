@@ -34,7 +34,6 @@ impl Syscall<'_> {
         let hop_limit = option(libc::IP_TTL, libc::IPV6_UNICAST_HOPS).filter(|&value| value >= 0);
         let traffic_class = option(libc::IP_TOS, libc::IPV6_TCLASS).filter(|&value| value >= 0 || !is_v6);
         let discovery = option(libc::IP_MTU_DISCOVER, libc::IPV6_MTU_DISCOVER);
-        let clock = &self.kernel.shared.clock;
         let mut dispatch = Dispatch {
             to,
             source: None,
@@ -44,7 +43,7 @@ impl Syscall<'_> {
                 || is_v6 && socket.is_on(IPPROTO_IPV6, libc::IPV6_DONTFRAG)),
             has_more: socket.is_on(libc::SOL_UDP, UDP_CORK),
             queues_errors: option(libc::IP_RECVERR, libc::IPV6_RECVERR).is_some_and(|value| value != 0),
-            sent_ns: clock.read(REALTIME)? - clock.origin(REALTIME)?,
+            sent_ns: self.kernel.shared.clock.read_calendar(),
         };
         for control in controls {
             // Linux skips the messages of other protocols.

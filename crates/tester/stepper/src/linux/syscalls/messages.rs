@@ -204,12 +204,15 @@ impl Syscall<'_> {
         message: &Message,
         bytes: &[u8],
     ) -> Result<usize, Errno> {
-        let to = message.destination(transfer)?.map(|given| socket.decode(&given, true)).transpose()?;
+        let given = message.destination(transfer)?;
+        let to = given.as_ref().map(|given| socket.decode(given, true)).transpose()?;
         let controls =
             message.header.map_or(Ok(Vec::new()), |it| Control::read_all(transfer.call.tracee, it))?;
         let mut dispatch = self.dispatch_of(socket, to, &controls)?;
         dispatch.has_more |= transfer.has_flag(libc::MSG_MORE);
-        socket.network().send_datagram(socket.id, bytes, dispatch)
+        let count = socket.network().send_datagram(socket.id, bytes, dispatch)?;
+        self.kernel.net.add_destination(socket.id, given.as_ref().map_or(&[], |given| &given.0), to);
+        Ok(count)
     }
 
     /// Fills a message from the offset `done` on, and returns the call's result.

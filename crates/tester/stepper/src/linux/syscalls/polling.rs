@@ -1,6 +1,6 @@
 //! `poll`, `select` and `epoll_wait` with their variants. The kernel never runs them for the program.
 
-use libc::{POLLERR, POLLHUP, POLLIN, POLLNVAL, POLLOUT, POLLPRI};
+use libc::{POLLERR, POLLHUP, POLLIN, POLLNVAL};
 
 use super::{Action, Call, Syscall};
 use crate::host::tracee::Errno;
@@ -8,6 +8,7 @@ use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::threads::{Interest, Until, Wait, Wake, events_of};
 use crate::shared::clock::{Layout, TICK_NS};
+use crate::shared::mailboxes::SELECTED_EVENTS;
 use crate::sys::EpollEvent;
 
 /// The arguments of the seven calls.
@@ -211,8 +212,7 @@ impl<'a> Poll<'a> {
             Watched::Sets { addresses, count } => {
                 let count = set_size(self.call, count)?;
                 let mut watched = Vec::new();
-                let sets =
-                    addresses.into_iter().zip([POLLIN | POLLERR | POLLHUP, POLLOUT | POLLERR, POLLPRI]);
+                let sets = addresses.into_iter().zip(SELECTED_EVENTS.map(u16::cast_signed));
                 for (set, events) in sets.filter(|&(set, _)| set != 0) {
                     let bits = self.call.tracee.read(set, count.div_ceil(8))?;
                     let members = (0..count).filter(|number| bits[number / 8] >> (number % 8) & 1 == 1);

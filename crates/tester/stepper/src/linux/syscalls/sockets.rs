@@ -4,7 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use libc::{AF_INET, AF_INET6, AF_NETLINK, AF_UNIX, POLLERR, POLLHUP, POLLIN, POLLOUT, c_int};
+use libc::{AF_INET, AF_INET6, AF_NETLINK, AF_UNIX, POLLIN, POLLOUT, c_int};
 
 use super::{Action, Call, Syscall};
 use crate::Notice;
@@ -16,7 +16,7 @@ use crate::host::tracee::Errno;
 use crate::linux::kernel::interfaces::Interface;
 use crate::linux::kernel::open_files::{File, Socket, netlink_address};
 use crate::linux::kernel::threads::{Interest, Until};
-use crate::net::{FAILED, Protocol, State, Status};
+use crate::net::{Protocol, State, Status};
 use crate::shared::Phase;
 use crate::shared::clock::TICK_NS;
 
@@ -193,8 +193,7 @@ impl Syscall<'_> {
     pub(super) fn wait_on_socket(&mut self, socket: Rc<Socket>, events: i16, done: usize) -> Action {
         let option = if events == POLLOUT { libc::SO_SNDTIMEO } else { libc::SO_RCVTIMEO };
         let deadline_ns = self.timeout_deadline(socket.option(libc::SOL_SOCKET, option));
-        let failure = if socket.protocol == Protocol::Udp { FAILED } else { POLLERR };
-        let interest = Interest { file: File::Socket(socket), events: events | failure | POLLHUP };
+        let interest = Interest { events: socket.ending_events(events), file: File::Socket(socket) };
         self.call.wait(Until::Socket { interest, done, unread_min: 0 }, deadline_ns)
     }
 

@@ -190,6 +190,16 @@ impl Network for Rc<Tape> {
         None
     }
 
+    fn peek_datagrams(&self, _: SocketId, _: &mut dyn FnMut(&[u8], Option<SocketAddr>)) {}
+
+    fn sends_unnoticed(&self, _: SocketId, _: Option<SocketAddr>) -> bool {
+        false
+    }
+
+    fn routes_version(&self) -> u64 {
+        0
+    }
+
     fn sockets(&self) -> Vec<SocketId> {
         self.ask("sockets", Vec::new(), |it| it.sockets())
     }

@@ -16,6 +16,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -90,8 +91,10 @@ def counts_of(output: bytes) -> Counts:
     costs.take_from(output)
     stops, tracer = costs.groups["stops, by cause"], costs.groups["calls of the tracer"]
     del stops["interruptions by the real clock"]
+    work = costs.groups["work"]
+    work -= Counter({"round trips of the master": work.pop("round trips forced by the real clock", 0)})
     return {
-        **dict(sorted(costs.groups["work"].items())),
+        **dict(sorted(work.items())),
         **{f"stops: {cause}": number for cause, number in sorted(stops.items())},
         "calls of the tracer": sum(tracer.values()),
     }

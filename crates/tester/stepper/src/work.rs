@@ -42,6 +42,7 @@ kinds! {
     Execution Runs "programs executed";
     CodeByte Runs "bytes of code rewritten";
     RoundTrip Runs "round trips of the master";
+    LateReply Runs "round trips forced by the real clock";
     CallStop Stops "system calls";
     ReturnStop Stops "returns from calls";
     TrapStop Stops "breakpoints and single steps";
@@ -92,6 +93,13 @@ pub(crate) mod stops {
         IS_INTERRUPTED.set(work == Work::WatchdogStop);
         work.count();
         Work::Waitpid.count();
+    }
+
+    /// Leaves out the tracer's calls for a task that the real clock has started.
+    pub(crate) fn uncounted(task: impl FnOnce()) {
+        let was_interrupted = IS_INTERRUPTED.replace(true);
+        task();
+        IS_INTERRUPTED.set(was_interrupted);
     }
 
     /// Says at which of its own calls the program has stopped.

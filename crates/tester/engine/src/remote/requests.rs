@@ -175,6 +175,9 @@ impl<'a> Master<'a> {
                 }
             }
             let is_late = earlier.map_or_else(|| coarse_now() > began + TURN_MAX, |count| advances == count);
+            if is_late {
+                ovid_stepper::Work::LateReply.count();
+            }
             if output_bytes > OUTPUT_BYTES_MAX || is_late {
                 self.advances.set(Some(advances));
                 return json!([]);

@@ -133,11 +133,13 @@ impl Stepper {
         if !self.memory_limit.is_due() {
             return;
         }
-        if let Some(process) = self.memory_limit.offender(self.kernel.processes.tracees()) {
-            self.kernel.exceed(Resource::Memory, Some(process));
-        }
-        self.kernel.storage.files.table().check_mapped_files();
-        self.kernel.check_files();
+        crate::work::stops::uncounted(|| {
+            if let Some(process) = self.memory_limit.offender(self.kernel.processes.tracees()) {
+                self.kernel.exceed(Resource::Memory, Some(process));
+            }
+            self.kernel.storage.files.table().check_mapped_files();
+            self.kernel.check_files();
+        });
     }
 
     /// Call this when all threads wait. Returns whether a wait on a socket may have ended.

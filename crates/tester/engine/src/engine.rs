@@ -307,6 +307,7 @@ impl Engine {
 
     /// Appends to the standard input of a host's program, if it has one.
     pub fn write(&mut self, host: u32, bytes: &[u8]) {
+        self.expect_message(None, host);
         if let Some(stepper) = self.wake(host) {
             stepper.push_input(bytes);
         }
@@ -494,6 +495,9 @@ impl Engine {
             self.remove(host);
         }
         let (messages, flood) = self.network().finish_step(host, self.now);
+        for &(receiver, _) in &messages {
+            self.expect_message(Some(host), receiver);
+        }
         if self.is_watching && (step.disk_use.is_some() || !messages.is_empty()) {
             let shape = shape(messages.iter().map(|(_, bytes)| &bytes[..]));
             self.emit(end, host, Event::Activity { messages, shape, disk_use: step.disk_use });

@@ -208,6 +208,41 @@ fn in_python_only_where_it_can_switch_and_beside_a_busy_loop() {
     assert_eq!(subject.run("spinning", 1, u64::MAX), spinning);
 }
 
+#[test]
+fn a_program_that_gets_messages_has_few_holds_while_none_arrive() {
+    let Some(subject) = Subject::build("ticker.c", "cc -g -pthread -o OUT/ticker SOURCE", "OUT/ticker")
+    else {
+        return;
+    };
+    let late_holds = |messages_until_ms: u64| {
+        let mut engine = subject.start("", 1, u64::MAX, true);
+        for at_ms in (0..messages_until_ms).step_by(5) {
+            while engine.advance(Time::ZERO + Duration::from_millis(at_ms)) {}
+            engine.write(0, b"message\n");
+        }
+        finish(&mut engine).1.iter().filter(|it| it.1.during_ns.start > 1_000_000_000).count()
+    };
+    let [without_messages, idle, busy] = [0, 500, 3000].map(late_holds);
+    assert!(3 * idle < without_messages.min(busy), "{without_messages} {idle} {busy}");
+}
+
+#[test]
+fn an_awaited_hold_can_begin_while_a_strategy_watches_every_place() {
+    let build = "cc -g -pthread -o OUT/counter SOURCE";
+    let Some(mut subject) = Subject::build("counter.c", build, "OUT/counter") else { return };
+    subject.strategy = Some(Strategy::Pos);
+    let is_held_in_first_round = |seed| {
+        let mut engine = subject.start("correct", seed, u64::MAX, true);
+        while !engine.await_hold(0, true) {
+            assert!(engine.advance(Time::ZERO + Duration::from_secs(3)));
+        }
+        let end = engine.now() + Duration::from_millis(8);
+        while engine.advance(end) {}
+        engine.take_awaited_hold().is_some()
+    };
+    assert!(SEEDS.into_iter().any(is_held_in_first_round));
+}
+
 fn schedules(flag: &str) -> Option<Subject> {
     Subject::build("schedules.c", &format!("cc -g -pthread {flag} -o OUT/schedules SOURCE"), "OUT/schedules")
 }

@@ -155,6 +155,11 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn expect_message(&mut self, _: u64) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn reseed(&mut self, _: u64) {
         match self.0 {}
     }

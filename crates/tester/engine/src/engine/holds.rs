@@ -15,6 +15,8 @@ pub(super) struct Holds {
     preemption: Option<Preemption>,
     /// The host whose next hold the caller waits for.
     awaited: Option<u32>,
+    /// How many the hosts have got from the master, and from hosts whose threads are not held.
+    requests: u64,
     /// How many have begun.
     pub(super) count: u64,
     /// The latest that have ended, with their hosts.
@@ -55,6 +57,25 @@ impl Engine {
         self.holds
             .awaited
             .take_if(|host| self.running.get(host).is_none_or(|it| !it.stepper.is_hold_awaited()))
+    }
+
+    /// Call this when the master sends something to a host.
+    pub(crate) fn expect_requests(&mut self, host: u32) {
+        self.holds.requests += 1;
+        if let Some(stepper) = self.stepper(host) {
+            stepper.expect_requests();
+        }
+    }
+
+    /// Call this when a host gets a message from another one, or from its standard input.
+    pub(super) fn expect_message(&mut self, sender: Option<u32>, host: u32) {
+        if sender != Some(host)
+            && self.holds.preemption_of(host).is_some()
+            && let Some(process) = self.running.get_mut(&host)
+        {
+            self.holds.requests += u64::from(sender.is_some_and(|it| !self.holds.hosts.contains(&it)));
+            process.stepper.expect_message(self.holds.requests);
+        }
     }
 
     /// The latest holds with their hosts, in the order of their numbers.

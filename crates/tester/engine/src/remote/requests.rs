@@ -265,9 +265,7 @@ impl<'a> Master<'a> {
     fn send(&mut self, connection: u64, bytes: &[u8]) -> Option<Value> {
         let (host, writes) = self.connections.get_mut(&connection)?;
         let interface = self.engine.interface_for_master(*host);
-        if let Some(stepper) = self.engine.stepper(*host) {
-            stepper.expect_requests();
-        }
+        self.engine.expect_requests(*host);
         self.bytes += bytes.len();
         let sent = interface.send(SocketId(connection), bytes, None);
         *writes = sent.map_or_else(|errno| errno == Errno::AGAIN, |count| count < bytes.len());

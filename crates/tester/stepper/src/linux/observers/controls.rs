@@ -19,6 +19,12 @@ impl Stepper {
         self.input(|stepper| stepper.kernel.observers.holds.expect_requests());
     }
 
+    /// Says that a message is on its way to the program, and how many requests all programs have got so far.
+    /// Holds follow that traffic, so an idle server has few.
+    pub fn expect_message(&mut self, requests: u64) {
+        self.input(move |stepper| stepper.kernel.observers.holds.expect_message(requests));
+    }
+
     /// Asks for a hold that is long enough for a request to meet it, or withdraws that. Returns false if none
     /// can be expected.
     pub fn await_hold(&mut self, is_awaited: bool) -> bool {

@@ -30,12 +30,12 @@ impl Stepper {
 
     pub(crate) fn on_step_begins(&mut self) {
         let (observers, threads) = self.kernel.observed();
-        let (processes, provokes) = observers.holds.begin_step(threads);
+        let (processes, provocation) = observers.holds.begin_step(threads);
         for process in processes {
             update_breakpoints(self, process);
-            if provokes {
+            if let Some(provocation) = provocation {
                 let (observers, threads) = self.kernel.observed();
-                observers.holds.provoke(threads, process);
+                observers.holds.provoke(threads, process, provocation);
             }
         }
     }

@@ -38,7 +38,7 @@ use self::runtime::Runtime;
 pub(crate) use self::runtime::polling_functions;
 use self::text::Change;
 use self::watch::Watch;
-use super::visits::{Interest, Request, Trap};
+use super::visits::{Interest, Provocation, Request, Trap};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
 use crate::linux::kernel::threads::ThreadTable;
@@ -191,16 +191,21 @@ impl Places {
         matches!(self.kind, Kind::Compiled(_) | Kind::Interpreted(_))
     }
 
+    /// Whether arming them has yet to install them, or to tell the user that there are none.
+    pub(super) fn are_pending(&self) -> bool {
+        matches!(self.kind, Kind::Starting(_) | Kind::Unknown(_))
+    }
+
     /// Arms places on the paths that have run lately, so that the next thread there traps a few times.
-    pub(crate) fn provoke(&mut self, tracee: Tracee, random: &Random) {
+    pub(crate) fn provoke(&mut self, tracee: Tracee, provocation: Provocation, random: &Random) {
         match &mut self.kind {
             Kind::Compiled(files) => {
                 let stop = Stop { tracee, tick: self.ticks, random };
                 for file in files {
-                    file.provoke(stop, &self.watch);
+                    file.provoke(stop, &self.watch, provocation);
                 }
             }
-            Kind::Interpreted(counters) => counters.provoke(tracee, random),
+            Kind::Interpreted(counters) => counters.provoke(tracee, provocation, random),
             _ => {}
         }
     }

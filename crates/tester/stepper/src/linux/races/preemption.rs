@@ -2,11 +2,12 @@
 //!
 //! Each process with several threads has [`Places`] at which its threads trap. The others run while one is
 //! held there, and see whatever it has left half done. A run begins with one of the [`strategies`], which
-//! decides about every visit to its places. Other places trap now and then, for [`delays`].
+//! decides about every visit to its places. Other places trap now and then, for [`delays`]. How often they do
+//! follows the [`pace`] of the host's traffic.
 //!
 //! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may
 //! become an *ambush*: it waits until a rival traps, and then runs while that rival is held. In turn, the
-//! caller can *await* a hold, and time its next request or fault by it.
+//! caller can [await](awaited) a hold, and time its next request or fault by it.
 //!
 //! **Invariants.**
 //! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
@@ -15,12 +16,15 @@
 //! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold.
 
 mod arming;
+mod awaited;
 mod delays;
 mod description;
 mod focus;
 mod gil;
+mod pace;
 mod priorities;
 mod strategies;
+mod tally;
 mod unlock;
 
 use std::ops::Range;
@@ -29,13 +33,16 @@ use libc::user_regs_struct;
 use ovid_sorted::SortedMap;
 
 pub(crate) use self::arming::must_keep_places;
+use self::awaited::Awaited;
 use self::delays::Situation;
 use self::description::OTHERS_MAX;
 use self::gil::{Handover, gil_waiter};
+use self::pace::Pace;
 use self::priorities::Priorities;
+use self::tally::Tally;
 use self::unlock::Contended;
 use super::places::Places;
-use super::visits::{Trap, Visit};
+use super::visits::{Provocation, Trap, Visit};
 use crate::host::call::Call;
 use crate::host::tracee::Tracee;
 use crate::linux::kernel::arch;
@@ -57,6 +64,8 @@ pub(crate) struct Holds {
     places: SortedMap<i32, Places>,
     /// A process that has just got its second thread.
     newly_threaded: Option<i32>,
+    pace: Pace,
+    tally: Tally,
     priorities: Priorities,
     /// When the threads at the barriers continue.
     barriers_end_ns: u64,
@@ -67,8 +76,8 @@ pub(crate) struct Holds {
     /// Whether a request has arrived since the last step, and until when others are likely to follow it.
     has_request: bool,
     busy_until_ns: u64,
-    /// Whether the caller waits for the next hold.
-    is_awaited: bool,
+    /// Set while the caller waits for the next hold.
+    awaited: Option<Awaited>,
     /// By thread id.
     contended: SortedMap<i32, Contended>,
     /// By slot.
@@ -114,13 +123,15 @@ impl Holds {
             random: Random::new(seed),
             places: SortedMap::new(),
             newly_threaded: None,
+            pace: Pace::default(),
+            tally: Tally::default(),
             priorities: Priorities::new(seed),
             barriers_end_ns: 0,
             repaid_ns: 0,
             connection_events: 0,
             has_request: false,
             busy_until_ns: 0,
-            is_awaited: false,
+            awaited: None,
             contended: SortedMap::new(),
             held: SortedMap::new(),
             ended: Vec::new(),
@@ -171,34 +182,8 @@ impl Holds {
         self.has_request = true;
     }
 
-    /// Returns whether a hold is now awaited.
-    pub(crate) fn set_awaited(&mut self, threads: ThreadTable<'_>, is_awaited: bool) -> bool {
-        self.is_awaited = is_awaited
-            && self.longest_ns().is_some()
-            && threads.tasks.values().any(|task| self.has_places(task.process));
-        self.is_awaited
-    }
-
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.is_awaited
-    }
-
-    /// The processes whose places must be armed, and whether they must then be provoked.
-    pub(crate) fn begin_step(&mut self, threads: ThreadTable<'_>) -> (Vec<i32>, bool) {
-        let mut threaded = Vec::new();
-        if self.longest_ns().is_none() {
-            return (threaded, false);
-        }
-        for task in threads.tasks.values().filter(|task| task.id != task.process) {
-            if !threaded.contains(&task.process) {
-                threaded.push(task.process);
-            }
-        }
-        let has_request = std::mem::take(&mut self.has_request);
-        if has_request {
-            self.busy_until_ns = threads.now_ns() + WAIT_NS_MAX;
-        }
-        (threaded, has_request || self.is_awaited)
+    pub(crate) fn expect_message(&mut self, requests: u64) {
+        self.pace.note_message(requests);
     }
 
     /// Call this before the turn of a thread that is new or has been held, and continues at `next`. Returns
@@ -222,7 +207,9 @@ impl Holds {
             None => {}
         }
         let Some((address, loaded)) = update.filter(|_| !is_signalled) else {
-            return self.longest_ns().is_some() && threads.rivals_of(slot).next().is_some();
+            return self.longest_ns().is_some()
+                && threads.rivals_of(slot).next().is_some()
+                && (!was_held || self.pace.note_silence() || self.focus().is_some());
         };
         // The instruction runs next, unless it has a new breakpoint. It stores what it would have, had it
         // loaded before the hold.
@@ -329,6 +316,10 @@ impl Holds {
         if is_rare { left_ns / 2 } else { left_ns.saturating_sub(longest_ns) }
     }
 
+    fn may_meet_request(&self, now_ns: u64) -> bool {
+        self.is_awaited() || now_ns < self.busy_until_ns
+    }
+
     /// How long an ambush may wait.
     fn ambush_ns(&self, now_ns: u64) -> Option<u64> {
         let duration_ns = self.left_ns(now_ns, true).min(WAIT_NS_MAX);
@@ -356,8 +347,9 @@ impl Holds {
             return false;
         }
         self.connection_events += 1;
+        self.pace.note_news();
         let familiarity = self.connection_events / 32;
-        let duration_ns = self.ambush_ns(threads.now_ns());
+        let duration_ns = self.ambush_ns(threads.now_ns()).filter(|_| !self.is_awaited());
         let Some(duration_ns) = duration_ns.filter(|_| self.random.below(4 + 4 * familiarity) < 3) else {
             return false;
         };
@@ -380,7 +372,9 @@ impl Holds {
             }
         }
         if visit.watched.is_some() {
-            return Verdict::Open(visit);
+            let is_held =
+                self.focus().is_none() && !self.is_held(slot) && self.consider_awaited_hold(threads, &visit);
+            return if is_held { Verdict::Held } else { Verdict::Open(visit) };
         } else if self.left_ns(now_ns, true) < BRIEF_NS.start || self.is_held(slot) {
             return Verdict::Continues;
         }
@@ -391,7 +385,13 @@ impl Holds {
                 self.consider_focused_hold(threads, visit, focus)
             }
             (_, Some(focus)) if focus.is_exclusive => false,
-            _ if self.is_awaited => self.consider_awaited_hold(threads, visit),
+            _ if visit.is_own
+                && self.may_meet_request(now_ns)
+                && !self.tally.admits(&visit.place, &self.random) =>
+            {
+                false
+            }
+            _ if self.is_awaited() => self.consider_awaited_hold(threads, &visit),
             _ if self.is_strategy_busy(threads) => false,
             _ => return Verdict::Open(visit),
         };
@@ -411,19 +411,6 @@ impl Holds {
         strikes
     }
 
-    /// No other hold begins meanwhile, so the budget recovers.
-    fn consider_awaited_hold(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
-        let duration_ns = self.random.spread(AWAITED_NS).min(self.longest_ns().unwrap_or(0) / 2);
-        let is_chosen = visit.is_own
-            && self.left_ns(threads.now_ns(), true) >= duration_ns
-            && self.random.one_in(3 + visit.familiarity.min(20) / 2);
-        if is_chosen {
-            self.is_awaited = false;
-            self.begin_hold(threads, visit, duration_ns);
-        }
-        is_chosen
-    }
-
     /// Ends the running thread's turn.
     fn begin_hold(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) -> &mut Held {
         let (slot, now_ns) = (threads.current, threads.now_ns());
@@ -434,6 +421,9 @@ impl Holds {
             places.keep(threads[slot].tracee);
         }
         self.count += 1;
+        if self.may_meet_request(now_ns) && duration_ns >= LONG_NS.start {
+            self.tally.add(&visit.place);
+        }
         self.repaid_ns = self.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
         // A wait that began before the latest switch leads to no request.
         let timeouts = 1 + u8::from(gil_waiter(threads, slot, &visit).is_some());
@@ -451,7 +441,7 @@ impl Holds {
 
     fn begin_ambush(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) {
         self.begin_hold(threads, visit, duration_ns).kind = Kind::Ambush;
-        self.provoke(threads, threads.running().process);
+        self.provoke(threads, threads.running().process, Provocation::Ambush);
     }
 
     /// Lets the thread continue after a delay, and gives back the time that it has not used.
@@ -475,8 +465,6 @@ impl Holds {
 /// Enough for the threads that can already run to finish their work.
 const BRIEF_NS: Range<u64> = 100_000..400_000;
 const LONG_NS: Range<u64> = 500_000..4_000_000;
-/// Enough for a request by way of another server, and often for a reply by way of several.
-const AWAITED_NS: Range<u64> = 4_000_000..16_000_000;
 /// How long a hold may wait for a rival.
 const WAIT_NS_MAX: u64 = 20_000_000;
 const LONGEST_NS_MAX: u128 = 3_600_000_000_000;

@@ -29,6 +29,23 @@ pub(crate) struct Interest {
     pub(super) second_start: u64,
 }
 
+/// Why places on the paths that have run lately should trap at once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Provocation {
+    /// A held thread waits for any rival.
+    Ambush,
+    /// The caller waits for a hold.
+    Awaited,
+    Request,
+}
+
+impl Provocation {
+    /// Requests are frequent, and the budget suffices for only a few holds in each.
+    pub(super) fn share_of(self, places: u64) -> u64 {
+        if self == Self::Request { places / 2 } else { places }
+    }
+}
+
 /// What a stop for SIGTRAP means.
 pub(crate) enum Trap {
     /// It has nothing to do with the places.
@@ -43,6 +60,8 @@ pub(crate) enum Trap {
 pub(crate) struct Visit {
     /// The source line, if it is known.
     pub(crate) place: String,
+    /// Of the instruction or the bytecode, if it is known.
+    pub(super) address: u64,
     /// Whether it counts as the program's own code. A library's gets fewer holds.
     pub(crate) is_own: bool,
     /// Whether it is in an installed package of Python, which counts as own code for the schedule.
@@ -51,6 +70,8 @@ pub(crate) struct Visit {
     pub(super) familiarity: u64,
     /// If the place is one of an [`Interest`], the strategy and the address.
     pub(crate) watched: Option<(Strategy, u64)>,
+    /// Whether it has trapped only because a strategy has chosen to watch it.
+    pub(super) is_incidental: bool,
     /// At a watched place, the memory that the instruction uses, or the first argument of its call.
     pub(crate) target: Option<u64>,
     /// The address and the value of the memory that the next instruction updates without a lock.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use libc::user_regs_struct;
 
-use super::visits::{Interest, Request, Trap};
+use super::visits::{Interest, Provocation, Request, Trap};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
 use crate::linux::kernel::language::Language;
@@ -74,7 +74,11 @@ impl Places {
         false
     }
 
-    pub(crate) fn provoke(&mut self, _: Tracee, _: &Random) {}
+    pub(super) fn are_pending(&self) -> bool {
+        !self.has_told
+    }
+
+    pub(crate) fn provoke(&mut self, _: Tracee, _: Provocation, _: &Random) {}
 
     pub(crate) fn visit(&mut self, _: Tracee, _: &mut user_regs_struct, _: &Random) -> Trap {
         Trap::Other

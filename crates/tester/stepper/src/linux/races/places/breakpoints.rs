@@ -21,7 +21,7 @@ use super::zones::{Moment, Zones};
 use crate::Focus;
 use crate::host::tracee::Tracee;
 use crate::linux::kernel::arch;
-use crate::linux::races::visits::{Trap, Visit};
+use crate::linux::races::visits::{Provocation, Trap, Visit};
 use crate::shared::random::Random;
 
 #[derive(Clone)]
@@ -70,8 +70,8 @@ impl Breakpoints {
         self.zones.arm(stop.moment(&self.code, watch), count_max)
     }
 
-    pub(super) fn provoke(&mut self, stop: Stop<'_>, watch: &Watch) {
-        self.zones.provoke(stop.moment(&self.code, watch));
+    pub(super) fn provoke(&mut self, stop: Stop<'_>, watch: &Watch, provocation: Provocation) {
+        self.zones.provoke(stop.moment(&self.code, watch), provocation);
     }
 
     pub(super) fn visit(
@@ -96,7 +96,8 @@ impl Breakpoints {
         if is_new {
             self.discover(stop, watch, function, place);
         }
-        let mut visit = Visit { watched: watch.count_visit(address), ..Visit::default() };
+        let is_incidental = watch.contains(address);
+        let mut visit = Visit { watched: watch.count_visit(address), is_incidental, ..Visit::default() };
         if visit.watched.is_some() {
             watch.note_lifted(self.code.site(place));
             let operand = || Some(arch::operand(&tracee.read(address, 16).ok()?, registers)?.address);
@@ -112,7 +113,7 @@ impl Breakpoints {
         let update = place.is_divisible.then(|| load_operand(tracee, registers)).flatten();
         // A container's many instructions stand for one line of the program.
         let is_own = !self.code.file.is_container(place.address) || random.one_in(3);
-        Trap::Place(Visit { place: text, is_own, update, ..visit })
+        Trap::Place(Visit { place: text, address, is_own, update, ..visit })
     }
 
     /// `reached` is the place of the trap, which has no breakpoint now.

@@ -4,6 +4,8 @@
 //! which count down one of many counters and trap when it runs out. That counter is then *inert* until the
 //! stepper sets it again, so a loop without system calls soon stops counting, and can be recognised as idle.
 
+mod classes;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
@@ -11,13 +13,14 @@ use std::rc::Rc;
 use libc::user_regs_struct;
 use ovid_sorted::{SortedMap, SortedSet};
 
+use self::classes::Classes;
 use super::hotspot::{self, HotSpot};
 use super::python::{self, Python};
 use super::watch::Watch;
 use super::{Table, read_word, redirect};
 use crate::Focus;
 use crate::host::tracee::Tracee;
-use crate::linux::races::visits::{Trap, Visit};
+use crate::linux::races::visits::{Provocation, Trap, Visit};
 use crate::shared::BASE;
 use crate::shared::random::Random;
 
@@ -25,7 +28,7 @@ use crate::shared::random::Random;
 pub(super) enum Interpreter {
     /// A hash of the last few opcodes selects the counter, because no register is known to have the position.
     Python(Rc<Python>),
-    /// The bytecode's address selects the counter. All start at 0, so each method traps when it first runs.
+    /// The bytecode's address selects the counter. All start at 0, so a method traps when it first runs.
     HotSpot(Rc<HotSpot>),
 }
 
@@ -56,7 +59,9 @@ pub(super) struct Counters {
     /// The JVM's methods that have run.
     methods: SortedSet<u64>,
     methods_with_places: u64,
+    classes: Classes,
     known: hotspot::Known,
+    sources: python::Sources,
     focus: Option<Focus>,
     /// The counters that have trapped in the focus, and those of them that are inert, with their next values.
     focused: SortedSet<u64>,
@@ -149,7 +154,9 @@ impl Stubs {
             provoked: SortedSet::new(),
             methods: SortedSet::new(),
             methods_with_places: 0,
+            classes: Classes::default(),
             known: hotspot::Known::default(),
+            sources: python::Sources::default(),
             focus,
             focused: SortedSet::new(),
             spent: SortedMap::new(),
@@ -183,14 +190,18 @@ impl Counters {
         }
     }
 
-    /// Makes some counters trap at their next visit.
-    pub(super) fn provoke(&mut self, tracee: Tracee, random: &Random) {
-        for _ in 0..self.recent.len().div_ceil(4).min(PROVOKED_COUNTERS) {
+    /// Makes some counters trap at one of their next visits.
+    pub(super) fn provoke(&mut self, tracee: Tracee, provocation: Provocation, random: &Random) {
+        // Several lines of Python share a counter, and the first on a request's path must not get all traps.
+        let skips = matches!(self.interpreter, Interpreter::Python(_)) && provocation != Provocation::Ambush;
+        for _ in 0..(self.recent.len() as u64).div_ceil(4).min(provocation.share_of(PROVOKED_COUNTERS)) {
             let index = self.recent[random.below(self.recent.len() as u64) as usize];
             let address = COUNTERS + 2 * index;
             let left = tracee.read_u32(address).map_or(INERT, |both| both as u16);
-            if left != INERT && tracee.write(address, &[0, 0]).is_ok() {
-                self.visits.entry(index).and_modify(|visits| *visits = visits.saturating_sub(left.into()));
+            let value = if skips { left.min(random.below(SHARING_LINES) as u16) } else { 0 };
+            if left != INERT && tracee.write(address, &value.to_le_bytes()).is_ok() {
+                let saved = u64::from(left - value);
+                self.visits.entry(index).and_modify(|visits| *visits = visits.saturating_sub(saved));
                 self.provoked.insert(index);
             }
         }
@@ -217,15 +228,20 @@ impl Counters {
         registers.rsp += 8;
         registers.rip = handler;
         let visit = match self.interpreter.clone() {
-            Interpreter::Python(python) => python.locate(tracee, registers, opcode),
+            Interpreter::Python(python) => python.locate(tracee, &mut self.sources, registers, opcode),
             Interpreter::HotSpot(jvm) => match self.locate_in_java(&jvm, tracee, watch, registers) {
-                Some((place, is_own)) => Visit { place, is_own, ..Visit::default() },
+                Some((place, is_own)) => {
+                    let is_new_lock = opcode == hotspot::MONITOR_ENTER && self.visits.get(&index) == Some(&0);
+                    let is_incidental = watch.contains(registers.r13) && !is_new_lock;
+                    Visit { place, address: registers.r13, is_own, is_incidental, ..Visit::default() }
+                }
                 None => return Trap::Passed,
             },
         };
         if matches!(self.interpreter, Interpreter::HotSpot(_))
             && let Some(watched) = watch.count_visit(registers.r13)
         {
+            self.visits.entry(index).and_modify(|visits| *visits += 1);
             let _ = tracee.write(COUNTERS + 2 * index, &[0, 0]);
             return Trap::Place(Visit { watched: Some(watched), ..visit });
         }
@@ -259,6 +275,11 @@ impl Counters {
         let method = jvm.running_method(tracee, &mut self.known, registers)?;
         let has_places = method.has_places();
         if self.methods.len() < ENTRIES_MAX && self.methods.insert(method.code.start) {
+            if method.is_own() {
+                self.classes.guard(jvm, tracee, &method);
+            } else if !has_places && self.classes.silence(jvm, tracee, &method) {
+                return None;
+            }
             self.methods_with_places += u64::from(has_places);
             let first = method.code.start % JAVA_COUNTERS;
             let indexes = first..JAVA_COUNTERS.min(first + (method.code.end - method.code.start));
@@ -271,7 +292,12 @@ impl Counters {
             let values = indexes.enumerate().map(|(at, index)| {
                 // An operand that looks like such a bytecode is offered in vain.
                 let is_place = bytecodes.get(at).is_some_and(|&it| hotspot::may_share_data(it));
-                if is_place && watch.offer(method.code.start + at as u64, JAVA_WEIGHT) {
+                let is_watched = is_place && watch.offer(method.code.start + at as u64, JAVA_WEIGHT);
+                // Many races end in taking a lock again, so a lock traps even if it is reached only once.
+                if bytecodes.get(at) == Some(&hotspot::MONITOR_ENTER) {
+                    self.visits.insert(index, 0);
+                    0
+                } else if is_watched {
                     0
                 } else if has_places {
                     self.first_value(index)
@@ -331,4 +357,5 @@ const JAVA_WEIGHT: u8 = 3;
 const LIBRARY_FACTOR: u64 = 8;
 const ENTRIES_MAX: usize = 1 << 18;
 const RECENT_COUNTERS: usize = 256;
-const PROVOKED_COUNTERS: usize = 16;
+const PROVOKED_COUNTERS: u64 = 16;
+const SHARING_LINES: u64 = 3;

@@ -63,13 +63,13 @@ impl HotSpot {
             let offset = |field: &str| value(&format!("{list}Entry{field}Offset"));
             let (first, stride) = (value(&format!("{list}s"))?, value(&format!("{list}EntryArrayStride"))?);
             let name_offset = offset("TypeName")?;
-            for entry in (0..ENTRIES_MAX).map(|index| first.wrapping_add(stride.wrapping_mul(index))) {
-                let Some(name) = read_word(tracee, entry, name_offset).filter(|&it| it != 0) else { break };
+            for entry in entries(tracee, first, stride) {
+                let Some(name) = word_at(&entry, name_offset).filter(|&it| it != 0) else { break };
                 let name = type_names.entry(name).or_insert_with(|| read_text(tracee, name)).as_deref()?;
                 if !TYPES.contains(&name) {
                     continue;
                 }
-                let field = |field: &str| read_word(tracee, entry, offset(field)?);
+                let field = |field: &str| word_at(&entry, offset(field)?);
                 if list == "Type" {
                     layout.insert(name.to_owned(), field("Size")?);
                 } else {
@@ -178,11 +178,31 @@ impl HotSpot {
 
     /// All methods of a method's class.
     pub(super) fn siblings(&self, tracee: Tracee, known: &mut Known, method: &Method) -> Vec<Method> {
-        let class = self.field(tracee, method.pool, "ConstantPool::_pool_holder");
-        let array = class.and_then(|it| self.field(tracee, it, "InstanceKlass::_methods")).unwrap_or(0);
-        let count = read_word(tracee, array, 0).unwrap_or(0) & 0xffff;
-        let addresses = (1..=count).filter_map(|index| read_word(tracee, array, 8 * index));
-        addresses.filter_map(|it| self.read_method(tracee, known, it, None)).collect()
+        let addresses = self.methods_of_class(tracee, method).unwrap_or_default();
+        addresses.into_iter().filter_map(|it| self.read_method(tracee, known, it, None)).collect()
+    }
+
+    /// The bytecodes of all methods of a method's class, in order. `None` unless they are close together,
+    /// as they nearly always are, so that a few reads find them.
+    pub(super) fn code_of_class(&self, tracee: Tracee, method: &Method) -> Option<Vec<Range<u64>>> {
+        let methods = self.methods_of_class(tracee, method)?;
+        let mut constants = self.fields(tracee, &methods, "Method::_constMethod")?;
+        constants.sort_unstable();
+        let sizes = self.fields(tracee, &constants, "ConstMethod::_code_size")?;
+        let header = *self.layout.get("ConstMethod")?;
+        let code = constants.iter().zip(sizes).map(|(constants, bytes)| {
+            let start = constants.checked_add(header)?;
+            Some(start..start.checked_add(bytes & 0xffff)?)
+        });
+        code.collect::<Option<Vec<_>>>().filter(|all| all.contains(&method.code))
+    }
+
+    fn methods_of_class(&self, tracee: Tracee, method: &Method) -> Option<Vec<u64>> {
+        let class = self.field(tracee, method.pool, "ConstantPool::_pool_holder")?;
+        let array = self.field(tracee, class, "InstanceKlass::_methods")?;
+        let count = read_word(tracee, array, 0)? & 0xffff;
+        let addresses = tracee.read(array.wrapping_add(8), 8 * count as usize).ok()?;
+        Some(addresses.as_chunks().0.iter().map(|&it| u64::from_le_bytes(it)).collect())
     }
 
     /// The folder of a method's package, and the name of its file.
@@ -252,11 +272,37 @@ impl HotSpot {
     fn field(&self, tracee: Tracee, object: u64, name: &str) -> Option<u64> {
         read_word(tracee, object, *self.layout.get(name)?)
     }
+
+    /// The same for several objects, if one read reaches them all.
+    fn fields(&self, tracee: Tracee, objects: &[u64], name: &str) -> Option<Vec<u64>> {
+        let (first, last) = (objects.iter().min()?, objects.iter().max()?);
+        let span = Some(last - first).filter(|&it| it <= SPAN_BYTES_MAX)? as usize;
+        let bytes = tracee.read(first.wrapping_add(*self.layout.get(name)?), span + 8).ok()?;
+        objects.iter().map(|it| word_at(&bytes, it - first)).collect()
+    }
 }
 
 /// Stores to arrays, fields, calls and `monitorenter`, and the JVM's faster variants of them.
 pub(super) fn may_share_data(opcode: u8) -> bool {
-    matches!(opcode, 79..=86 | 178..=185 | 194 | 203..=219 | 221..=223 | 227 | 234 | 235)
+    matches!(opcode, 79..=86 | 178..=185 | MONITOR_ENTER | 203..=219 | 221..=223 | 227 | 234 | 235)
+}
+
+/// The entries of an array whose length is not known, as far as they can be read.
+fn entries(tracee: Tracee, first: u64, stride: u64) -> impl Iterator<Item = Vec<u8>> {
+    let stride = stride.clamp(1, ENTRY_BYTES_MAX);
+    let read = move |index: u64, count: u64| {
+        tracee.read(first.wrapping_add(stride * index), (stride * count) as usize).ok()
+    };
+    (0..ENTRIES_MAX).step_by(ENTRIES_PER_READ as usize).flat_map(move |index| {
+        // The array may end where its mapping does.
+        let singly = || (index..index + ENTRIES_PER_READ).map_while(|it| read(it, 1)).flatten().collect();
+        let bytes = read(index, ENTRIES_PER_READ).unwrap_or_else(singly);
+        bytes.chunks(stride as usize).map(<[u8]>::to_vec).collect::<Vec<_>>()
+    })
+}
+
+fn word_at(bytes: &[u8], offset: u64) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(offset as usize..)?.first_chunk()?))
 }
 
 fn signed_number(bytes: &mut impl Iterator<Item = i64>, lowest: i64) -> Option<i64> {
@@ -272,11 +318,15 @@ fn signed_number(bytes: &mut impl Iterator<Item = i64>, lowest: i64) -> Option<i
 }
 
 pub(super) const NAME: &str = "Java";
+pub(super) const MONITOR_ENTER: u8 = 194;
 pub(super) const METHOD_IN_FRAME: u64 = -24_i64 as u64;
 const BYTECODE_IN_FRAME: u64 = -64_i64 as u64;
 const CALLERS_MAX: usize = 4;
 const KNOWN_MAX: usize = 100_000;
 const ENTRIES_MAX: u64 = 10_000;
+const SPAN_BYTES_MAX: u64 = 64 << 10;
+const ENTRY_BYTES_MAX: u64 = 256;
+const ENTRIES_PER_READ: u64 = 64;
 const TABLES_MAX: usize = 32;
 #[rustfmt::skip]
 const TYPES: [&str; 9] = [

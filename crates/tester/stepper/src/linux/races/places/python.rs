@@ -3,6 +3,7 @@
 //! The layout of code objects changes with every version, so it is read from the members of their type.
 
 use std::ops::Range;
+use std::rc::Rc;
 
 use libc::user_regs_struct;
 use ovid_sorted::{SortedMap, SortedSet};
@@ -38,6 +39,18 @@ pub(super) struct Code {
     names: [u64; 2],
 }
 
+/// What has been read from one interpreter's code objects, by the addresses of their bytecode.
+#[derive(Clone, Default)]
+pub(super) struct Sources(SortedMap<u64, Rc<(Code, Source)>>);
+
+/// Where a code object comes from.
+struct Source {
+    file: String,
+    function: String,
+    /// The first line, and the table of the others.
+    lines: Option<(u32, Vec<u8>)>,
+}
+
 impl Code {
     pub(super) fn is_function(&self) -> bool {
         self.flags & u32::from(CO_OPTIMIZED) != 0
@@ -66,7 +79,11 @@ impl Python {
     pub(super) fn code_starting_at(&self, tracee: Tracee, bytecode: u64) -> Option<Code> {
         let offset = self.bytecode_offset.filter(|&it| it < PAGE)?;
         let address = bytecode.checked_sub(offset)?;
-        let header = tracee.read(address, offset as usize).ok()?;
+        self.code_with(&tracee.read(address, offset as usize).ok()?, address..bytecode)
+    }
+
+    /// Decodes the header of a code object, which has been read from these addresses.
+    fn code_with(&self, header: &[u8], Range { start: address, end: bytecode }: Range<u64>) -> Option<Code> {
         let word = |at: u64| Some(u64::from_le_bytes(*header.get(at as usize..)?.first_chunk()?));
         let member = |name: &str| word(*self.members.get(name)?);
         (word(OB_TYPE)? == self.code_type).then_some(())?;
@@ -135,25 +152,76 @@ impl Python {
     }
 
     /// Describes the bytecode that is about to run. Only the standard library is not the program's own.
-    pub(super) fn locate(&self, tracee: Tracee, r: &user_regs_struct, opcode: u8) -> Visit {
+    pub(super) fn locate(
+        &self,
+        tracee: Tracee,
+        known: &mut Sources,
+        r: &user_regs_struct,
+        opcode: u8,
+    ) -> Visit {
         let registers = [r.r15, r.r14, r.r13, r.r12, r.rbx, r.rbp, r.r11, r.r10, r.r9, r.r8, r.rdi, r.rsi];
         let in_stack = std::iter::once_with(|| tracee.read_words::<32>(r.rsp).ok()).flatten().flatten();
         let mut candidates =
             registers.into_iter().chain(in_stack).filter(|&it| (PAGE..1 << 47).contains(&it));
-        let found = candidates.find_map(|pointer| {
-            let (code, offset) = match self.bytecode_offset {
-                Some(start) => self.position_of_instruction(tracee, pointer, opcode, start)?,
-                None => self.position_of_frame(tracee, pointer)?,
-            };
-            let file = self.text(tracee, code, "co_filename")?;
-            let is_standard = crate::Frame::is_standard_python(&file);
-            let line = self.line(tracee, code, offset).and_then(|it| it.try_into().ok()).unwrap_or(0);
-            let place = describe(&file, line, &self.text(tracee, code, "co_name")?);
-            Some((place, !is_standard, file.contains("-packages/")))
-        });
-        let (place, is_own, is_in_package) =
-            found.unwrap_or_else(|| ("a line of Python".to_owned(), true, true));
-        Visit { place, is_own, is_in_package, gil: self.gil.clone(), ..Visit::default() }
+        let found = registers
+            .into_iter()
+            .find_map(|pointer| self.recall(tracee, known, pointer, opcode))
+            .or_else(|| candidates.find_map(|pointer| self.explore(tracee, known, pointer, opcode)));
+        let unknown = || Visit {
+            place: "a line of Python".to_owned(),
+            is_own: true,
+            is_in_package: true,
+            ..Visit::default()
+        };
+        Visit { gil: self.gil.clone(), ..found.unwrap_or_else(unknown) }
+    }
+
+    /// The visit, if `pointer` is at an instruction with this opcode in known code. One read shows that, and
+    /// that no other code has taken the address.
+    fn recall(&self, tracee: Tracee, known: &Sources, pointer: u64, opcode: u8) -> Option<Visit> {
+        let (code, source) = &**known.0.range(..=pointer).next_back()?.1;
+        let offset = pointer - code.bytecode.start;
+        if !pointer.is_multiple_of(2) || pointer >= code.bytecode.end || offset > RECALLED_BYTES_MAX {
+            return None;
+        }
+        let bytes = tracee.read(code.address, (pointer + 1 - code.address) as usize).ok()?;
+        let is_same = || self.code_with(&bytes, code.address..code.bytecode.start).as_ref() == Some(code);
+        (bytes.last() == Some(&opcode) && is_same()).then(|| self.visit(source, code.address, offset))
+    }
+
+    /// The same for any code, which is known afterwards.
+    fn explore(&self, tracee: Tracee, known: &mut Sources, pointer: u64, opcode: u8) -> Option<Visit> {
+        let (address, offset) = match self.bytecode_offset {
+            Some(start) => self.position_of_instruction(tracee, pointer, opcode, start)?,
+            None => self.position_of_frame(tracee, pointer)?,
+        };
+        let first_line = || tracee.read_u32(address.wrapping_add(*self.members.get("co_firstlineno")?)).ok();
+        let source = Source {
+            file: self.text(tracee, address, "co_filename")?,
+            function: self.text(tracee, address, "co_name")?,
+            lines: first_line().zip(self.line_table(tracee, address)),
+        };
+        let visit = self.visit(&source, address, offset);
+        let is_small = source.lines.as_ref().is_none_or(|it| it.1.len() as u64 <= RECALLED_BYTES_MAX);
+        if is_small && let Some(code) = self.code_starting_at(tracee, pointer.wrapping_sub(offset)) {
+            if known.0.len() == SOURCES_MAX {
+                known.0.clear();
+            }
+            known.0.insert(code.bytecode.start, Rc::new((code, source)));
+        }
+        Some(visit)
+    }
+
+    fn visit(&self, source: &Source, code: u64, offset: u64) -> Visit {
+        let line =
+            source.lines.as_ref().and_then(|(first, table)| self.line(*first, table, offset).try_into().ok());
+        Visit {
+            place: describe(&source.file, line.unwrap_or(0), &source.function),
+            address: code.wrapping_add(offset),
+            is_own: !crate::Frame::is_standard_python(&source.file),
+            is_in_package: source.file.contains("-packages/"),
+            ..Visit::default()
+        }
     }
 
     /// The code object and the offset in its bytecode, if `pointer` is at an instruction with this opcode.
@@ -192,13 +260,11 @@ impl Python {
         Some((code, u64::from(last) * scale))
     }
 
-    fn line(&self, tracee: Tracee, code: u64, offset: u64) -> Option<i64> {
-        let first = tracee.read_u32(code.wrapping_add(*self.members.get("co_firstlineno")?)).ok()?;
+    fn line(&self, first: u32, table: &[u8], offset: u64) -> i64 {
         let recent = self.members.get("co_linetable");
-        let table = self.line_table(tracee, code)?;
         if self.bytecode_offset.is_some() {
-            let earlier = locations(&table).take_while(|(offsets, _)| offsets.start <= offset);
-            return Some(i64::from(first) + earlier.filter_map(|it| it.1).last().unwrap_or(0));
+            let earlier = locations(table).take_while(|(offsets, _)| offsets.start <= offset);
+            return i64::from(first) + earlier.filter_map(|it| it.1).last().unwrap_or(0);
         }
         // Each pair has a number of bytes, and a change of the line after them or, in 3.10, before them.
         let (mut line, mut end) = (i64::from(first), 0);
@@ -209,7 +275,7 @@ impl Python {
                 line += i64::from(change as i8);
             }
         }
-        Some(line)
+        line
     }
 
     fn line_table(&self, tracee: Tracee, code: u64) -> Option<Vec<u8>> {
@@ -300,3 +366,5 @@ const TP_BASICSIZE: u64 = 32;
 const TP_MEMBERS: u64 = 240;
 const HANDLERS_MIN: usize = 60;
 const CODE_PAGES_MAX: usize = 8;
+const RECALLED_BYTES_MAX: u64 = 8192;
+const SOURCES_MAX: usize = 2000;

@@ -14,6 +14,7 @@ use super::instructions::Place;
 use super::text::Change;
 use super::watch::Watch;
 use crate::host::tracee::Tracee;
+use crate::linux::races::visits::Provocation;
 use crate::shared::random::Random;
 
 #[derive(Clone, Default)]
@@ -75,10 +76,10 @@ impl Zones {
     }
 
     /// Moves the breakpoints of some zones that have been hit, even if they rest.
-    pub(super) fn provoke(&mut self, moment: Moment<'_>) {
+    pub(super) fn provoke(&mut self, moment: Moment<'_>, provocation: Provocation) {
         let live: Vec<_> = self.zones.values().filter(|it| it.hits > 0).map(|it| it.offsets.start).collect();
         for &start in &live {
-            if moment.random.below(live.len() as u64) < PROVOKED_ZONES {
+            if moment.random.below(live.len() as u64) < provocation.share_of(PROVOKED_ZONES) {
                 let zone = self.zone(start);
                 (zone.misses, zone.rests_until) = (zone.misses / 2, 0);
                 self.move_on(Moment { tick: moment.tick + LIVE_LIFETIME_TICKS, ..moment }, start);

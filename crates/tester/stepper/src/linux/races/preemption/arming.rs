@@ -5,14 +5,37 @@
 
 use std::path::PathBuf;
 
-use super::Holds;
+use super::{Holds, WAIT_NS_MAX};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
 use crate::linux::kernel::threads::{State, ThreadTable};
 use crate::linux::races::places::Places;
-use crate::linux::races::visits::Request;
+use crate::linux::races::visits::{Provocation, Request};
 
 impl Holds {
+    /// The processes whose places must be armed, and why they must then be provoked.
+    pub(crate) fn begin_step(&mut self, threads: ThreadTable<'_>) -> (Vec<i32>, Option<Provocation>) {
+        let mut due = Vec::new();
+        if self.longest_ns().is_none() {
+            return (due, None);
+        }
+        let now_ns = threads.now_ns();
+        let has_request =
+            std::mem::take(&mut self.has_request) && self.pace.note_request(now_ns, &self.random);
+        if has_request {
+            self.busy_until_ns = now_ns + WAIT_NS_MAX;
+        }
+        let is_tick = self.pace.begin_step(now_ns) || self.is_awaited() || self.focus().is_some();
+        for task in threads.tasks.values().filter(|task| task.id != task.process) {
+            let is_new = || self.places.get(&task.process).is_none_or(Places::are_pending);
+            if !due.contains(&task.process) && (is_tick || is_new()) {
+                due.push(task.process);
+            }
+        }
+        let awaited = self.is_awaited().then_some(Provocation::Awaited);
+        (due, awaited.or(has_request.then_some(Provocation::Request)))
+    }
+
     pub(crate) fn lacks_places(&self, process: i32) -> bool {
         !self.places.contains_key(&process)
     }
@@ -66,12 +89,12 @@ impl Holds {
         }
     }
 
-    pub(crate) fn provoke(&mut self, threads: ThreadTable<'_>, process: i32) {
+    pub(crate) fn provoke(&mut self, threads: ThreadTable<'_>, process: i32, provocation: Provocation) {
         if !must_keep_places(threads, process)
             && let Some(slot) = threads.slots_of(process).next()
             && let Some(places) = self.places.get_mut(&process)
         {
-            places.provoke(threads[slot].tracee, &self.random);
+            places.provoke(threads[slot].tracee, provocation, &self.random);
         }
     }
 

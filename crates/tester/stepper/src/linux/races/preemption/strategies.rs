@@ -82,7 +82,8 @@ impl Holds {
             return true;
         }
         let duration_ns = self.random.spread(BARRIER_NS).min(self.left_ns(now_ns, true));
-        if duration_ns < BRIEF_NS.start {
+        // Without barriers, the places of timers and heartbeats are soon dropped, which saves their visits.
+        if duration_ns < BRIEF_NS.start || self.pace.is_idle(now_ns) || self.is_awaited() {
             return false;
         }
         self.barriers_end_ns = now_ns + duration_ns;

@@ -44,6 +44,9 @@ global_asm!(
     ".org {at_time}", "jmp {time}",
     ".org {at_call}", "jmp {enter}",
     ".org {at_own_call}", "syscall", "ret",
+    ".org {at_wait}", "mov eax, {getppid}", "syscall",
+    ".org {after_wait}", "jmp {end_wait}",
+    ".org {at_switch_vectors}", "jmp {switch_vectors}",
     // The C ABI has the same first two arguments as a system call.
     ".globl call_clock_gettime",
     "call_clock_gettime:",
@@ -66,6 +69,12 @@ global_asm!(
     gettimeofday = sym gettimeofday,
     time = sym time,
     enter = sym dispatcher::enter,
+    getppid = const dispatcher::GETPPID,
+    at_wait = const entry::WAIT,
+    after_wait = const entry::AFTER_WAIT,
+    at_switch_vectors = const entry::SWITCH_VECTORS,
+    end_wait = sym dispatcher::end_wait,
+    switch_vectors = sym dispatcher::switch_vectors,
 );
 
 #[cfg(target_arch = "aarch64")]

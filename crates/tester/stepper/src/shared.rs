@@ -71,6 +71,8 @@ pub(crate) struct Shared {
     pub(crate) machine_files: MachineFiles,
     pub(crate) mailboxes: Mailboxes,
     pub(crate) epolls: Epolls,
+    /// For [`entry::SWITCH_VECTORS`]: the address of the next context, and the thread's rax, rcx, rdx and rip.
+    pub(crate) detour: [Cell<u64>; 5],
     threads: [Thread; THREADS_MAX],
     contexts: [Context; THREADS_MAX],
 }
@@ -183,9 +185,12 @@ impl Shared {
 
     /// Lets the guest take the calls of the running thread.
     pub(crate) fn enable_guest(&self) {
-        let offset =
-            core::mem::offset_of!(Self, contexts) + self.current.get() % THREADS_MAX * size_of::<Context>();
-        self.context_address.set(STATE + offset as u64);
+        self.context_address.set(Self::address_of_context(self.current.get()));
+    }
+
+    /// Where the program's processes have a thread's context.
+    pub(crate) fn address_of_context(slot: usize) -> u64 {
+        STATE + (core::mem::offset_of!(Self, contexts) + slot % THREADS_MAX * size_of::<Context>()) as u64
     }
 }
 
@@ -215,4 +220,11 @@ pub(crate) mod entry {
     pub(crate) const CALL: u64 = 64;
     /// A `syscall` from which the filter passes a few calls on descriptors.
     pub(crate) const OWN_CALL: u64 = 76;
+    /// Stops at a harmless system call when the guest has saved all threads and can run none. If the process
+    /// continues from there, the guest loads the context of the thread that is then the running one.
+    pub(crate) const WAIT: u64 = 96;
+    pub(crate) const AFTER_WAIT: u64 = WAIT + 7;
+    /// Saves the vector registers in the context at rcx, unless that is 0, and continues as
+    /// [`Shared::detour`](super::Shared::detour) says. It needs the mask for `xsave` in edx and eax.
+    pub(crate) const SWITCH_VECTORS: u64 = 128;
 }

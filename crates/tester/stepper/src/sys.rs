@@ -7,6 +7,8 @@
     reason = "system calls take and return C integers of every width and sign"
 )]
 
+pub(crate) mod registers;
+
 use std::cell::OnceCell;
 use std::fs::{File, Metadata};
 use std::hash::{BuildHasher as _, RandomState};
@@ -331,6 +333,7 @@ pub(crate) fn wait(pid: i32) -> io::Result<(i32, c_int)> {
     // SAFETY: `status` outlives the call.
     let pid = retry(|| unsafe { libc::waitpid(pid, &raw mut status, WAIT_FLAGS) }.into())?;
     crate::work::stops::count(status);
+    registers::forget(pid as i32, libc::WIFSTOPPED(status));
     Ok((pid as i32, status))
 }
 

@@ -329,6 +329,18 @@ fn a_loop_that_only_keeps_statistics_is_preempted_at_a_point_that_repeats() {
 }
 
 #[test]
+#[cfg(target_arch = "x86_64")]
+fn each_thread_keeps_its_registers_however_it_is_resumed() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let binary = folder.path().join("registers");
+    require!(tool(
+        Command::new("cc").args(["-O1", "-pthread", "-o"]).arg(&binary).arg(source("registers.c"))
+    ));
+    follows_the_seed(&[binary.to_str().unwrap()]);
+}
+
+#[test]
 fn a_missing_program_is_not_mistaken_for_a_missing_stepper() {
     require!(available());
     assert!(matches!(run(&["no-such-program"], 1), Err(Error::Start(why)) if why.contains("No such file")));

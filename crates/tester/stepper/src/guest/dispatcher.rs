@@ -1,6 +1,6 @@
 //! Takes the calls from patched sites on x86-64, and switches between the threads of its process.
 //!
-//! It keeps no state of its own, so the stepper can abandon it at the trap and resume any thread.
+//! It keeps no state of its own, so the stepper can abandon it at its wait and resume any thread.
 
 use core::arch::{asm, naked_asm};
 use core::mem::offset_of;
@@ -23,6 +23,7 @@ macro_rules! index {
     (r10) => { 7 };
     (r9) => { 8 };
     (r8) => { 9 };
+    (rax) => { 10 };
     (rcx) => { 11 };
     (rdx) => { 12 };
     (rsi) => { 13 };
@@ -124,6 +125,38 @@ extern "C" fn resume(context: &Context, rax: i64, address: u64) -> ! {
     )
 }
 
+/// See [`entry::WAIT`]. Other processes have used the stack meanwhile.
+#[unsafe(naked)]
+pub(crate) extern "C" fn end_wait() {
+    extern "C" fn resume_running_thread() -> ! {
+        let context = shared().context(shared().current.get());
+        load_thread_base(context, thread_base());
+        resume(context, context.registers[RAX].get().cast_signed(), context.registers[RIP].get())
+    }
+    naked_asm!(
+        "mov esp, {stack}",
+        "call {resume}",
+        stack = const STATE + offset_of!(Shared, context_address) as u64,
+        resume = sym resume_running_thread,
+    )
+}
+
+/// See [`entry::SWITCH_VECTORS`]. The thread may be at any instruction, so this uses no stack and no flags.
+#[unsafe(naked)]
+pub(crate) extern "C" fn switch_vectors() {
+    naked_asm!(
+        "jrcxz 2f",
+        "xsave64 [rcx]",
+        "2: mov rcx, qword ptr [{detour}]",
+        "xrstor64 [rcx]",
+        "mov rax, qword ptr [{detour} + 8]",
+        "mov rcx, qword ptr [{detour} + 16]",
+        "mov rdx, qword ptr [{detour} + 24]",
+        "jmp qword ptr [{detour} + 32]",
+        detour = const STATE + offset_of!(Shared, detour) as u64,
+    )
+}
+
 extern "C" fn dispatch() -> ! {
     let shared = shared();
     let (caller, context) = (shared.thread(), shared.context(shared.current.get()));
@@ -156,7 +189,7 @@ extern "C" fn dispatch() -> ! {
         }
     }
     // SAFETY: the code at that address never returns.
-    unsafe { asm!("jmp {}", in(reg) CODE + entry::TRAP, options(noreturn)) }
+    unsafe { asm!("jmp {}", in(reg) CODE + entry::WAIT, options(noreturn)) }
 }
 
 /// Answers the running thread's call, or leaves it to the stepper. It returns only if the thread waits.
@@ -191,10 +224,14 @@ fn continue_on_file(context: &Context, base: u64) -> ! {
 /// Resumes the running thread. `base` is the thread base that the CPU has now.
 fn switch_to(context: &Context, base: u64, rax: i64, address: u64) -> ! {
     shared().enable_guest();
+    load_thread_base(context, base);
+    resume(context, rax, address)
+}
+
+fn load_thread_base(context: &Context, base: u64) {
     if context.registers[FS_BASE].get() != base {
         set_thread_base(context.registers[FS_BASE].get());
     }
-    resume(context, rax, address)
 }
 
 fn next_thread() -> Option<usize> {
@@ -289,10 +326,12 @@ impl Memory for Own {
 }
 
 const ARGUMENTS: [usize; 6] = [index!(rdi), index!(rsi), index!(rdx), index!(r10), index!(r8), index!(r9)];
+const RAX: usize = index!(rax);
 const ORIG_RAX: usize = index!(orig_rax);
 const RIP: usize = index!(rip);
 const FS_BASE: usize = index!(fs_base);
 
+pub(crate) const GETPPID: i32 = 110;
 const ARCH_PRCTL: i32 = 158;
 const ARCH_SET_FS: u64 = 0x1002;
 const ARCH_GET_FS: u64 = 0x1003;

@@ -14,11 +14,21 @@ use libc::{c_int, c_uint, iovec, user_regs_struct};
 use crate::Work;
 use crate::maps::{self, Mapping};
 pub(crate) use crate::net::Errno;
-use crate::sys::check;
+use crate::sys::{check, registers};
 
 /// A traced thread, by its real id. A process has the id of its first thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tracee(pub(crate) i32);
+
+/// How far a thread runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resumption {
+    /// For one instruction.
+    Step,
+    /// To the entry or the exit of its current call.
+    ToBoundary,
+    Free,
+}
 
 /// The text of `/proc/<id>/status`.
 pub(crate) struct Status(String);
@@ -38,20 +48,24 @@ impl Tracee {
 
     /// Resumes the thread, and delivers `signal` unless it is 0.
     pub(crate) fn resume(self, signal: c_int) {
-        // SAFETY: the request takes no pointer.
-        let _ = unsafe { self.request(libc::PTRACE_CONT, 0, signal as usize) };
+        self.restart(Resumption::Free, signal);
     }
 
     /// Resumes the thread until it enters or leaves a system call.
     pub(crate) fn resume_to_call_boundary(self) {
-        // SAFETY: the request takes no pointer.
-        let _ = unsafe { self.request(libc::PTRACE_SYSCALL, 0, 0) };
+        self.restart(Resumption::ToBoundary, 0);
     }
 
-    /// Resumes the thread for one instruction.
-    pub(crate) fn single_step(self) {
-        // SAFETY: the request takes no pointer.
-        let _ = unsafe { self.request(libc::PTRACE_SINGLESTEP, 0, 0) };
+    /// Returns false if the thread has been killed.
+    pub(crate) fn restart(self, how: Resumption, signal: c_int) -> bool {
+        registers::flush(self.0);
+        let request = match how {
+            Resumption::Free => libc::PTRACE_CONT,
+            Resumption::ToBoundary => libc::PTRACE_SYSCALL,
+            Resumption::Step => libc::PTRACE_SINGLESTEP,
+        };
+        // SAFETY: these requests take no pointer.
+        unsafe { self.request(request, 0, signal as usize) }.is_ok()
     }
 
     pub(crate) fn signal(self, signal: c_int) {
@@ -81,15 +95,7 @@ impl Tracee {
     }
 
     pub(crate) fn registers(self) -> Option<user_regs_struct> {
-        // SAFETY: the struct consists of integers, so zeros are valid, and the request writes at most the
-        // given size.
-        unsafe {
-            let mut registers: user_regs_struct = std::mem::zeroed();
-            let mut buffer =
-                iovec { iov_base: (&raw mut registers).cast(), iov_len: size_of_val(&registers) };
-            self.request(libc::PTRACE_GETREGSET, NT_PRSTATUS, &raw mut buffer as usize).ok()?;
-            Some(registers)
-        }
+        registers::read(self.0)
     }
 
     /// Fills `words` with the start of a register set, and returns the number of bytes.
@@ -100,9 +106,9 @@ impl Tracee {
         Some(buffer.iov_len)
     }
 
-    /// Returns whether the kernel has taken them.
+    /// Returns false if the kernel refuses them. It may get them only when the thread is resumed.
     pub(crate) fn set_registers(self, registers: &user_regs_struct) -> bool {
-        self.set_register_set(NT_PRSTATUS, registers)
+        registers::write(self.0, registers)
     }
 
     pub(crate) fn set_register_set<T: ?Sized>(self, kind: usize, value: &T) -> bool {
@@ -191,6 +197,11 @@ impl Tracee {
     pub(crate) fn read(self, address: u64, length: usize) -> Result<Vec<u8>, Errno> {
         Work::Read.count();
         let mut bytes = vec![0; length];
+        self.read_into(address, &mut bytes).map(|()| bytes)
+    }
+
+    fn read_into(self, address: u64, bytes: &mut [u8]) -> Result<(), Errno> {
+        let length = bytes.len();
         let local = iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: length };
         let remote = iovec { iov_base: address as *mut _, iov_len: length };
         // SAFETY: `local` describes `bytes`. The kernel checks `remote` against the tracee's memory.
@@ -198,9 +209,10 @@ impl Tracee {
         if is_refused(count) {
             let start = (address % 8) as usize;
             let words = self.peek_words(address, length)?;
-            return Ok(words[start..start + length].to_vec());
+            bytes.copy_from_slice(&words[start..start + length]);
+            return Ok(());
         }
-        if count as usize == length { Ok(bytes) } else { Err(Errno(libc::EFAULT)) }
+        if count as usize == length { Ok(()) } else { Err(Errno(libc::EFAULT)) }
     }
 
     pub(crate) fn write(self, address: u64, bytes: &[u8]) -> Result<(), Errno> {
@@ -234,13 +246,14 @@ impl Tracee {
     }
 
     pub(crate) fn read_words<const N: usize>(self, address: u64) -> Result<[u64; N], Errno> {
-        let bytes = self.read(address, 8 * N)?;
-        let (words, _) = bytes.as_chunks();
-        Ok(std::array::from_fn(|index| u64::from_le_bytes(words[index])))
+        let mut words = [[0; 8]; N];
+        self.read_into(address, words.as_flattened_mut())?;
+        Ok(words.map(u64::from_le_bytes))
     }
 
     pub(crate) fn read_u32(self, address: u64) -> Result<u32, Errno> {
-        Ok(u32::from_le_bytes(self.read(address, 4)?.as_chunks().0[0]))
+        let mut bytes = [0; 4];
+        self.read_into(address, &mut bytes).map(|()| u32::from_le_bytes(bytes))
     }
 
     /// Writes a result, unless the program passed a null pointer to say that it does not want it.
@@ -350,7 +363,6 @@ fn is_refused(result: isize) -> bool {
     result < 0 && matches!(io::Error::last_os_error().raw_os_error(), Some(libc::EPERM | libc::ENOSYS))
 }
 
-const NT_PRSTATUS: usize = 1;
 /// The signals that do nothing without a handler: SIGWINCH, and the numbers 17 to 23. The latter are SIGCHLD,
 /// SIGCONT, the four stop signals (which are suppressed) and SIGURG.
 const WITHOUT_EFFECT: u64 = 0x7f << (libc::SIGCHLD - 1) | 1 << (libc::SIGWINCH - 1);

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use libc::{c_int, user_regs_struct};
 
 use crate::host::call::{self, Call};
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::{Errno, Resumption, Tracee};
 use crate::linux::Stepper;
 use crate::linux::debug::debuggers::{self, Answer, Choice};
 use crate::linux::debug::gdb;
@@ -18,7 +18,6 @@ use crate::linux::races::places::{Probes, Subject};
 use crate::linux::races::preemption::{Verdict, must_keep_places};
 use crate::linux::races::visits::Request;
 use crate::linux::scheduler::spinning::Pursuit;
-use crate::linux::scheduler::tracing::Resumption;
 use crate::{Error, Step};
 
 /// Steps and turns.

@@ -87,7 +87,7 @@ impl Stepper {
             }
         }
         self.kernel.signals.set_temporary_mask(None);
-        self.kernel.insist(call::leave_kernel(tracee, registers))?;
+        self.load_thread(tracee, &registers)?;
         Ok(Turn::Continues)
     }
 
@@ -105,6 +105,8 @@ impl Stepper {
         info: Info,
         handler: Handler,
     ) -> Result<(), TraceError> {
+        // The frame saves them.
+        self.load_vectors();
         let stack = self.kernel.task().stack;
         let pointer = *call::sp(registers);
         let switches = handler.has(libc::SA_ONSTACK) && stack.bytes > 0 && !stack.contains(pointer);

@@ -9,30 +9,20 @@ use super::spinning::Pursuit;
 use super::switching::is_in_guest;
 use crate::host::call::{self, Call};
 use crate::host::injection::BOUNDARY;
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::{Errno, Resumption, Tracee};
 use crate::linux::Stepper;
 use crate::linux::kernel::addresses::IS_RANDOM;
-use crate::linux::kernel::injection::{TAMPERED, TRAP};
+use crate::linux::kernel::injection::TAMPERED;
 use crate::linux::kernel::observer::Observer as _;
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::threads::{Action, State, Turn, Wake};
 use crate::linux::kernel::trace_error::TraceError;
-use crate::linux::kernel::{arch, missing, table};
+use crate::linux::kernel::{missing, table};
 use crate::linux::syscalls::{self, filter};
 use crate::shared::costs::Price;
-use crate::shared::{NEVER, Phase, STATE, Shared, quick};
+use crate::shared::{CODE, NEVER, Phase, STATE, Shared, entry, quick};
 use crate::sys::coarse_now;
 use crate::{Error, Work, work};
-
-/// How far a thread runs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Resumption {
-    /// For one instruction.
-    Step,
-    /// To the entry or the exit of its current call.
-    ToBoundary,
-    Free,
-}
 
 impl Stepper {
     /// Runs a thread, and then the threads that the guest switches to, until the stepper has to choose.
@@ -72,7 +62,7 @@ impl Stepper {
         self.kernel.signals.set_temporary_mask(None);
         // The switch forgets at whose call the process has stopped, so this is read first.
         let is_loaded = self.kernel.process().at_call_of == Some(slot);
-        self.switch_to(tracee)?;
+        self.switch_to(tracee, matches!(state, State::Waiting(_)) || phase == Phase::ENTERING)?;
         let call = Call { tracee, process: tracee, registers: self.kernel.saved_registers(slot) };
         let was_parked = matches!(state, State::Parked(_));
         let is_due = matches!(&state, State::Parked(it) if !is_signalled && it.deadline_ns.is_some_and(|at| at <= now_ns));
@@ -93,6 +83,10 @@ impl Stepper {
             (_, Phase::READY) => self.continue_at(tracee, call.registers),
             (_, Phase::ENTERING) if is_signalled => self.continue_at(tracee, call.rewound()),
             (_, Phase::ENTERING) => {
+                // Some other calls, such as `clone` and `sigreturn`, use the vector registers.
+                if !quick::is_worth_patching(call.number(), call.arguments()) {
+                    self.load_vectors();
+                }
                 self.kernel.load(&call)?;
                 self.handle(&call)
             }
@@ -104,6 +98,8 @@ impl Stepper {
             _ => self.return_from(&call, result),
         };
         if turn? == Turn::Continues {
+            // If the kernel runs the call, it returns straight to the thread's code.
+            self.load_vectors();
             let pursuit = self.begin_pursuit(was_parked, is_due);
             self.follow(tracee, pursuit, false)?;
         }
@@ -212,11 +208,7 @@ impl Stepper {
         assert_eq!(process.tracee, tracee, "only the running thread's process runs freely");
         assert!(process.at_call_of.is_none(), "the kernel never runs the call of a waiting thread");
         process.is_at_entry = false;
-        match how {
-            Resumption::Step => tracee.single_step(),
-            Resumption::ToBoundary => tracee.resume_to_call_boundary(),
-            Resumption::Free => tracee.resume(0),
-        }
+        self.kernel.insist(tracee.restart(how, 0))?;
         self.kernel.next_stop(tracee)
     }
 
@@ -252,7 +244,7 @@ impl Stepper {
     fn enter_call(&mut self, mut call: Call) -> Result<Turn, TraceError> {
         assert_eq!(call.tracee, self.kernel.task().tracee, "only the running thread makes a call");
         self.kernel.process_mut().is_at_entry = true;
-        if *call::pc(&mut call.registers) == TRAP + arch::TRAP_CALL_END {
+        if *call::pc(&mut call.registers) == CODE + entry::AFTER_WAIT {
             Work::Wait.count();
             // The guest has saved all threads.
             self.kernel.process_mut().saved_last = self.kernel.process_mut().loaded.take();
@@ -366,7 +358,7 @@ impl Stepper {
             self.kernel.process_mut().loaded = None;
             let call =
                 Call { tracee, process: tracee, registers: self.kernel.saved_registers(self.kernel.current) };
-            self.switch_to(tracee)?;
+            self.switch_to(tracee, true)?;
             return self.return_from(&call, -i64::from(libc::EFAULT));
         }
         if self.kernel.ends_go_round(tracee, &registers) {
@@ -396,15 +388,17 @@ impl Stepper {
 
     /// Looks at a stop of the running thread. Returns whether only the layout has needed it.
     fn place_at_stop(&mut self, tracee: Tracee, status: c_int) -> Result<bool, TraceError> {
-        if !*IS_RANDOM
-            || status >> 16 != libc::PTRACE_EVENT_SECCOMP
-            || tracee.event_message() != Some(filter::ONLY_PLACED.into())
-        {
+        if !*IS_RANDOM || status >> 16 != libc::PTRACE_EVENT_SECCOMP {
             return Ok(false);
         }
         // If the process was killed, the next wait reports that.
         let Some(registers) = tracee.registers() else { return Ok(true) };
         let call = Call { tracee, process: tracee, registers };
+        if !matches!(call.number(), libc::SYS_mmap | libc::SYS_mremap | libc::SYS_brk)
+            || tracee.event_message() != Some(filter::ONLY_PLACED.into())
+        {
+            return Ok(false);
+        }
         let arguments = self.kernel.placed(call.number(), call.arguments());
         if arguments != call.arguments() || self.kernel.observers.need_results() {
             self.on_call_entered(&call);

@@ -8,13 +8,12 @@ mod public;
 use libc::{c_int, user_regs_struct};
 
 pub use self::public::Gdb;
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::{Errno, Resumption, Tracee};
 use crate::linux::Stepper;
 use crate::linux::kernel::Kernel;
 use crate::linux::kernel::observer::FileAccess;
 use crate::linux::kernel::trace_error::TraceError;
 use crate::linux::scheduler::spinning::Pursuit;
-use crate::linux::scheduler::tracing::Resumption;
 use crate::{Error, Step};
 
 #[derive(Default)]

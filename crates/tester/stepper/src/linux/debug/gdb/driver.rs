@@ -9,11 +9,10 @@ use libc::{c_int, user_regs_struct};
 use super::answers::Tape;
 use super::stretch_number;
 use super::tap::{Suspended, Tap};
-use crate::host::tracee::Tracee;
+use crate::host::tracee::{Resumption, Tracee};
 use crate::linux::Stepper;
 use crate::linux::kernel::trace_error::TraceError;
 use crate::linux::scheduler::spinning::Pursuit;
-use crate::linux::scheduler::tracing::Resumption;
 use crate::{Error, Step};
 
 pub(super) enum Outcome {

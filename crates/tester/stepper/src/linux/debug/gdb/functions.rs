@@ -10,6 +10,7 @@ use super::link::Link;
 use super::scene::{Registers, Thread};
 use super::traps::Inserted;
 use crate::host::call::{self, Call};
+use crate::host::tracee::Resumption;
 use crate::linux::Stepper;
 use crate::linux::kernel::trace_error::TraceError;
 use crate::linux::kernel::{arch, table};
@@ -67,7 +68,7 @@ fn run_to_signal(
         }
         copy.kernel.watchdog.watch(tracee, SLICE);
         if steps {
-            tracee.single_step();
+            tracee.restart(Resumption::Step, 0);
         } else {
             tracee.resume(0);
         }

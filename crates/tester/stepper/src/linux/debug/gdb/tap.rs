@@ -23,11 +23,10 @@ use super::position::{Cursor, Event, Position, Watch};
 use super::traps::{self, Inserted, Traps, WATCHES_MAX};
 use crate::host::call;
 use crate::host::injection::BOUNDARY;
-use crate::host::tracee::Tracee;
+use crate::host::tracee::{Resumption, Tracee};
 use crate::linux::kernel::processes::Processes;
 use crate::linux::scheduler::spinning::Pursuit;
 use crate::linux::scheduler::switching::is_in_guest;
-use crate::linux::scheduler::tracing::Resumption;
 
 #[derive(Default)]
 pub(super) struct Tap {

@@ -167,8 +167,27 @@ pub(crate) fn lift_traps() -> bool {
     false
 }
 
+/// Only a thread that resumes through the guest needs to know.
+pub(crate) fn is_between_calls(_: Tracee) -> bool {
+    false
+}
+
 #[expect(clippy::unused_self, reason = "x86-64 needs the kernel")]
 impl Kernel {
+    /// The guest switches no threads here.
+    pub(crate) fn can_resume_through_guest(&self, _: &user_regs_struct) -> bool {
+        false
+    }
+
+    pub(crate) fn resume_through_guest(
+        &mut self,
+        _: Tracee,
+        _: &user_regs_struct,
+        _: Option<usize>,
+    ) -> Result<(), TraceError> {
+        unreachable!("the caller asks whether the guest can do this")
+    }
+
     pub(crate) fn trap_instructions(&self, _: Tracee, _has_loader: bool) {}
 
     #[expect(clippy::unnecessary_wraps, reason = "it can fail on x86-64")]

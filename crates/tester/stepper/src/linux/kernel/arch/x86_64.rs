@@ -8,6 +8,8 @@ mod hardware_random;
 mod operand;
 #[path = "x86_64/patching.rs"]
 mod patching;
+#[path = "x86_64/resumption.rs"]
+mod resumption;
 #[path = "x86_64/sites.rs"]
 mod sites;
 #[path = "x86_64/tracer_traps.rs"]
@@ -25,6 +27,7 @@ pub(crate) use self::hardware_random::IS_VISIBLE as SHOWS_HARDWARE_RANDOM;
 pub(crate) use self::operand::{flags, operand};
 #[cfg(feature = "preemption")]
 pub(crate) use self::patching::is_in_stub;
+pub(crate) use self::resumption::is_between_calls;
 pub(crate) use self::tracer_traps::{lift_traps, match_new_program, match_programs};
 use super::Kernel;
 use super::signals::Frame;

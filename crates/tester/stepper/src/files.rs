@@ -92,6 +92,16 @@ pub(crate) struct FileSystem {
     orphans: Orphans,
     watches: Watches,
     trouble: Option<Trouble>,
+    changed: Changed,
+}
+
+/// The inodes whose status or entries may have changed since [`FileSystem::take_changed`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Changed {
+    Nothing,
+    /// Only this regular file, so all paths still lead to the same inodes.
+    File(Ino),
+    Anything,
 }
 
 /// The number of an inode, as `stat` shows it.
@@ -140,6 +150,7 @@ impl FileSystem {
             orphans: Orphans::default(),
             watches: Watches::default(),
             trouble: None,
+            changed: Changed::Nothing,
         })
     }
 
@@ -164,6 +175,19 @@ impl FileSystem {
 
     pub(crate) fn take_trouble(&mut self) -> Option<Trouble> {
         self.trouble.take()
+    }
+
+    pub(crate) fn take_changed(&mut self) -> Changed {
+        std::mem::replace(&mut self.changed, Changed::Nothing)
+    }
+
+    pub(crate) fn has(&self, inode: Ino) -> bool {
+        self.inodes.contains_key(&inode)
+    }
+
+    /// Whether a real path belongs to this file system or to one of its copies, and not to an image.
+    pub(crate) fn is_in_store(&self, real: &Path) -> bool {
+        self.store.inode_of(real).is_some()
     }
 
     /// The real folder of this file system and of all its copies, and those of its images.
@@ -298,9 +322,10 @@ impl FileSystem {
         let owner = self.inode(folder).implied_owner;
         let mut inode = self.or_trouble(Inode::of_image(node, owner))?;
         inode.join_storage_of(self.inode(folder));
-        let number = self.insert(inode);
+        let (number, changed) = (self.insert(inode), self.changed);
         self.inode_mut(folder).entries.hide_in_image(name, node);
         self.set_entry(folder, name, Some(number));
+        self.changed = changed;
         Ok(number)
     }
 
@@ -346,7 +371,11 @@ impl FileSystem {
     }
 
     fn inode_mut(&mut self, number: Ino) -> &mut Inode {
-        self.inodes.get_mut(&number).expect("an inode is freed only when nothing refers to it")
+        let inode = self.inodes.get_mut(&number).expect("an inode is freed only when nothing refers to it");
+        let is_alone = [Changed::Nothing, Changed::File(number)].contains(&self.changed);
+        self.changed =
+            if is_alone && inode.kind == Kind::Regular { Changed::File(number) } else { Changed::Anything };
+        inode
     }
 
     /// Notes a failure of the real file system, which ends the run.

@@ -18,7 +18,7 @@ pub(crate) mod clock;
 pub(crate) mod costs;
 pub(crate) mod epolls;
 pub(crate) mod idling;
-pub(crate) mod machine_files;
+pub(crate) mod lent_files;
 pub(crate) mod mailboxes;
 pub(crate) mod quick;
 pub(crate) mod random;
@@ -29,7 +29,7 @@ use core::sync::atomic::AtomicU64;
 
 use self::clock::Clock;
 use self::epolls::Epolls;
-use self::machine_files::MachineFiles;
+use self::lent_files::LentFiles;
 use self::mailboxes::Mailboxes;
 use self::random::Random;
 
@@ -68,7 +68,7 @@ pub(crate) struct Shared {
     /// The number of threads, and the number of slots up to the last one in use.
     pub(crate) alive: Cell<usize>,
     pub(crate) slots_used: Cell<usize>,
-    pub(crate) machine_files: MachineFiles,
+    pub(crate) lent_files: LentFiles,
     pub(crate) mailboxes: Mailboxes,
     pub(crate) epolls: Epolls,
     /// For [`entry::SWITCH_VECTORS`]: the address of the next context, and the thread's rax, rcx, rdx and rip.

@@ -437,17 +437,18 @@ fn a_program_that_tampers_with_the_shared_memory_stays_in_its_host() {
 }
 
 #[test]
-fn the_guest_uses_the_machines_files_as_the_stepper_does() {
+fn the_guest_uses_files_as_the_stepper_does() {
     require!(available());
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().canonicalize().unwrap().join(name);
     require!(tool(
-        Command::new("cc").args(["-w", "-pthread", "-o"]).arg(path("files")).arg(source("machine_files.c"))
+        Command::new("cc").args(["-w", "-pthread", "-o"]).arg(path("files")).arg(source("lent_files.c"))
     ));
     for name in ["machine", "own", "temporary"] {
         std::fs::create_dir(path(name)).unwrap();
     }
-    for name in ["machine/plain", "machine/locked", "machine/twice", "machine/hidden", "cover"] {
+    let on_machine = ["machine/plain", "machine/locked", "machine/twice", "machine/hidden", "cover"];
+    for name in on_machine.into_iter().chain(["own/plain", "own/locked", "own/changed"]) {
         std::fs::write(path(name), name).unwrap();
     }
     std::fs::hard_link(path("machine/twice"), path("own/twice")).unwrap();

@@ -55,6 +55,11 @@ impl FileSystem {
         }
     }
 
+    /// Whether every user may look up the entries of a folder.
+    pub(crate) fn is_public(&self, folder: Ino) -> bool {
+        self.inode(folder).attributes.mode & 0o111 == 0o111
+    }
+
     pub(crate) fn device(&self, inode: Ino) -> (u32, u32) {
         if self.inode(inode).is_in_memory { MEMORY_DEVICE } else { DISK_DEVICE }
     }
@@ -84,9 +89,9 @@ impl FileSystem {
 
     /// Notes a read. With `relatime`, only the first one after a change, or after a day, sets the time.
     pub(crate) fn note_access(&mut self, inode: Ino, now_ns: i128) {
-        let times = &mut self.inode_mut(inode).attributes;
+        let times = &self.inode(inode).attributes;
         if times.accessed_ns <= times.modified_ns.max(times.changed_ns).max(now_ns - DAY_NS) {
-            times.accessed_ns = now_ns;
+            self.inode_mut(inode).attributes.accessed_ns = now_ns;
         }
     }
 

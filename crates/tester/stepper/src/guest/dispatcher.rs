@@ -209,7 +209,7 @@ fn continue_call(context: &Context, base: u64) {
     }
 }
 
-/// The same for a call on one of the machine's files, at which no turn ends.
+/// The same for a call on a lent file, at which no turn ends.
 fn continue_on_file(context: &Context, base: u64) -> ! {
     let ((call, arguments), after) = (call_of(context), context.registers[RIP].get());
     shared().count_call();

@@ -1,4 +1,4 @@
-//! Answers calls on the machine's read-only files, from the facts that the stepper has lent.
+//! Answers calls on files from what the stepper has lent.
 //!
 //! All these calls are unobservable and take no time, so the thread keeps its turn. If an access to the
 //! program's memory faults, the stepper makes the call fail with `EFAULT`.
@@ -9,19 +9,23 @@ use core::sync::atomic::{Ordering, compiler_fence};
 
 use crate::errno::Errno;
 use crate::shared::idling::FREE_FILE_CALLS;
-use crate::shared::machine_files::{CLOSED_MAX, EMPTY_PATH, Key, Lookup, Purpose, Status};
+use crate::shared::lent_files::{CLOSED_MAX, EMPTY_PATH, Key, Lookup, Purpose, RealFile, Status};
 use crate::shared::quick::number;
 use crate::{own_call, shared};
 
-/// Whether a call is worth an [`attempt`]. It is then unobservable.
+/// Whether a call is unobservable and worth an [`attempt`], which must follow at once.
 pub(crate) fn is_candidate(call: i64, arguments: [u64; 6]) -> bool {
-    let files = &shared().machine_files;
-    let is_lent_file = || lent_status(arguments[0]).is_some_and(|it| it.is_file());
+    let files = &shared().lent_files;
+    let is_regular = || lent_file(arguments[0]).is_some_and(|(_, status)| status.is_file());
     files.are_usable.get()
         && shared().thread().file_calls.get() < FREE_FILE_CALLS
         && match call {
-            number::READ | number::PREAD64 => is_lent_file(),
-            number::CLOSE => files.may_close.get() && files.closed_count.get() < CLOSED_MAX && is_lent_file(),
+            number::READ | number::PREAD64 => lent_file(arguments[0])
+                .is_some_and(|(file, status)| status.is_file() && (file.inode == 0 || note_read(file.inode))),
+            number::CLOSE => {
+                let is_noticed = files.are_watched.get() || files.is_close_awaited.get();
+                !is_noticed && files.closed_count.get() < CLOSED_MAX && is_regular()
+            }
             number::FSTAT => true,
             _ => Lookup::of(call, arguments).is_some(),
         }
@@ -41,7 +45,7 @@ pub(crate) fn attempt(call: i64, arguments: [u64; 6]) -> Option<i64> {
 }
 
 fn answer(call: i64, arguments @ [first, second, third, fourth, ..]: [u64; 6]) -> Option<i64> {
-    let files = &shared().machine_files;
+    let files = &shared().lent_files;
     match call {
         number::READ | number::PREAD64 => Some(own_call(call, [first, second, third, fourth])),
         number::CLOSE => {
@@ -49,20 +53,20 @@ fn answer(call: i64, arguments @ [first, second, third, fourth, ..]: [u64; 6]) -
             files.closed[count % CLOSED_MAX].set(first as u32);
             Some(own_call(call, [first, 0, 0, 0]))
         }
-        number::FSTAT => store(second, &lent_status(first)?),
+        number::FSTAT => store(second, &shown_status(first)?),
         number::NEWFSTATAT if fourth as u32 & EMPTY_PATH != 0 && byte_at(second) == 0 => {
-            store(third, &lent_status(first)?)
+            store(third, &shown_status(first)?)
         }
         _ => look_up(Lookup::of(call, arguments)?),
     }
 }
 
 fn look_up(Lookup { path, follows, purpose }: Lookup) -> Option<i64> {
-    let files = &shared().machine_files;
-    let status = files.status_at(&Key::new((path..).map(byte_at), follows)?)?;
+    let files = &shared().lent_files;
+    let status = files.status(&Key::of_path((path..).map(byte_at), follows)?)?;
     let Errno(errno) = match purpose {
         // The kernel finds a descriptor before it looks at the path.
-        Purpose::Open if status.exists() || status_of(files.spare_descriptor.get() as u64).is_some() => {
+        Purpose::Open if status.exists() || status_of(files.spare_descriptor.get()).is_some() => {
             return None;
         }
         _ if !status.exists() => Errno::NOENT,
@@ -73,13 +77,30 @@ fn look_up(Lookup { path, follows, purpose }: Lookup) -> Option<i64> {
     Some(-i64::from(errno))
 }
 
-fn lent_status(file: u64) -> Option<Status> {
-    status_of(file).filter(|it| shared().machine_files.has_identity(it.identity()))
+/// Leaves it to the stepper to set the time of the last access. Returns false if there is no room for that.
+fn note_read(inode: u64) -> bool {
+    let (files, now_ns) = (&shared().lent_files, shared().clock.now());
+    if files.read_inode.get() == 0 && !files.are_watched.get() {
+        files.read_at_ns.set(now_ns);
+        files.read_inode.set(inode);
+    }
+    files.read_inode.get() == inode && files.read_at_ns.get() == now_ns
 }
 
-fn status_of(file: u64) -> Option<Status> {
+/// The status of a descriptor as the program sees it.
+fn shown_status(descriptor: u64) -> Option<Status> {
+    let (file, status) = lent_file(descriptor)?;
+    if file.inode == 0 { Some(status) } else { shared().lent_files.status(&Key::of_inode(file.inode)) }
+}
+
+fn lent_file(descriptor: u64) -> Option<(RealFile, Status)> {
+    let status = status_of(descriptor)?;
+    Some((shared().lent_files.file(status.identity())?, status))
+}
+
+fn status_of(descriptor: u64) -> Option<Status> {
     let mut status = Status::MISSING;
-    (own_call(number::FSTAT, [file, &raw mut status as u64, 0, 0]) == 0).then_some(status)
+    (own_call(number::FSTAT, [descriptor, &raw mut status as u64, 0, 0]) == 0).then_some(status)
 }
 
 fn byte_at(address: u64) -> u8 {

@@ -19,6 +19,7 @@ use super::{ProcessIds, links};
 use crate::files::inode::Caller;
 use crate::files::names::{Ending, Entry};
 use crate::files::{Files, Ino, SYMBOLIC_LINKS_MAX};
+use crate::shared::lent_files::Lifetime;
 use crate::sys::DELETED;
 use crate::{Host, Mount};
 
@@ -43,17 +44,9 @@ pub(crate) struct Resolved {
     pub(crate) is_writable: bool,
     /// Whether the kernel takes the same steps to the same file by the original path.
     pub(super) is_native: bool,
-    pub(crate) constancy: Constancy,
-}
-
-/// For how long a path leads to the same unchanged file of the machine, or to none, also without the view.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Constancy {
-    None,
-    /// The host cannot change the file, but others can while it does not run.
-    Step,
-    /// It belongs to the installed system.
-    Run,
+    /// For how long the path is known to lead to the same unchanged file, or to none. Unless it is in the
+    /// table, the kernel finds that file without the view.
+    pub(crate) lifetime: Option<Lifetime>,
 }
 
 /// What happens if the last component of a path is a symbolic link.
@@ -81,7 +74,7 @@ struct Walk<'a> {
     links: usize,
     is_native: bool,
     /// The least of all steps so far.
-    constancy: Constancy,
+    lifetime: Option<Lifetime>,
     may_reopen: Option<bool>,
 }
 
@@ -133,7 +126,7 @@ impl View {
         let has_name = real.is_absolute() && !bytes(&real).ends_with(DELETED.as_bytes());
         let is_writable = !has_name || self.mounts[mount].0.is_writable;
         let mount = self.file_system(mount);
-        Resolved { shown, real, entry, mount, is_writable, is_native: true, constancy: Constancy::None }
+        Resolved { shown, real, entry, mount, is_writable, is_native: true, lifetime: None }
     }
 
     /// Resolves `name`, starting in the real folder `base` if it is relative.
@@ -160,7 +153,7 @@ impl View {
             rest: components(name).collect(),
             links: 0,
             is_native: true,
-            constancy: Constancy::Run,
+            lifetime: Some(Lifetime::Run),
             may_reopen: None,
         };
         if !name.starts_with(b"/") {
@@ -181,10 +174,12 @@ impl View {
         let is_native = entry.is_none() && (walk.is_native || bytes(&real) == name);
         let is_writable = walk.may_reopen.unwrap_or(self.mounts[walk.mount].0.is_writable);
         let mount = self.file_system(walk.mount);
-        let last_step =
-            if walk.is_native { self.constancy(walk.mount, &walk.shown) } else { Constancy::None };
-        let constancy = walk.constancy.min(last_step);
-        Ok(Resolved { shown: path(walk.shown), real, entry, mount, is_writable, is_native, constancy })
+        let lifetime = walk.lifetime.min(match entry {
+            Some(_) => Some(Lifetime::Table),
+            None if walk.is_native => self.lifetime_on_machine(walk.mount, &walk.shown),
+            None => None,
+        });
+        Ok(Resolved { shown: path(walk.shown), real, entry, mount, is_writable, is_native, lifetime })
     }
 
     pub(super) fn real_folder(&self, shown: &Path) -> std::io::Result<PathBuf> {
@@ -243,14 +238,14 @@ impl View {
         !self.mounts[mount].0.is_moved() && self.files_of(mount).is_none()
     }
 
-    fn constancy(&self, mount: usize, shown: &[u8]) -> Constancy {
+    fn lifetime_on_machine(&self, mount: usize, shown: &[u8]) -> Option<Lifetime> {
         let is_generated = [&b"/proc"[..], b"/sys", b"/dev"].iter().any(|folder| is_within(shown, folder));
         if self.mounts[mount].0.is_writable || !self.is_native(mount) || is_generated {
-            Constancy::None
+            None
         } else if links::is_installed(shown) {
-            Constancy::Run
+            Some(Lifetime::Run)
         } else {
-            Constancy::Step
+            Some(Lifetime::Step)
         }
     }
 
@@ -327,10 +322,14 @@ impl Walk<'_> {
         target.map_or(Ok(()), |target| self.follow(&target, Some(folder)))
     }
 
-    fn step_in_table(&self, files: &Files, component: &[u8], is_only_name: bool) -> Result<Entry, Errno> {
+    fn step_in_table(&mut self, files: &Files, component: &[u8], is_only_name: bool) -> Result<Entry, Errno> {
         let mut table = files.table();
         let current = self.place.as_ref().map_err(|&errno| errno)?.as_ref().and_then(|entry| entry.inode);
         let folder = table.enter(self.caller, current)?;
+        // The threads of a container have credentials of their own.
+        if self.view.has_root() && !table.is_public(folder) {
+            self.lifetime = None;
+        }
         match component {
             b"." => Ok(Entry { ending: Ending::Dot, ..Entry::of(folder) }),
             b".." => Ok(Entry { ending: Ending::DotDot, ..Entry::of(table.parent(folder)) }),
@@ -346,10 +345,10 @@ impl Walk<'_> {
 
     fn step_on_machine(&mut self, follows: bool) -> Result<(), Errno> {
         let view = self.view;
-        let constancy = view.constancy(self.mount, &self.shown);
-        self.constancy = self.constancy.min(constancy);
+        let lifetime = view.lifetime_on_machine(self.mount, &self.shown);
+        self.lifetime = self.lifetime.min(lifetime);
         // In real time, a server may outlast an upgrade of the machine's packages.
-        if constancy == Constancy::Run
+        if lifetime == Some(Lifetime::Run)
             && let Ok(target) = links::installed_target(&self.shown, view.files.is_some())
         {
             self.place = Ok(None);

@@ -31,11 +31,11 @@ pub(super) mod interfaces;
 pub(super) mod ipc;
 pub(super) mod language;
 pub(super) mod layout;
+mod lent_files;
 mod lifecycle;
 pub(super) mod limits;
 #[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "kernel/loops/absent.rs")]
 mod loops;
-mod machine_files;
 pub(super) mod mailboxes;
 pub(super) mod missing;
 pub(super) mod network_stack;

@@ -30,7 +30,7 @@ pub(crate) fn is_quick(call: i64, [_, operation, ..]: [u64; 6]) -> bool {
 }
 
 pub(crate) fn is_worth_patching(call: i64, arguments: [u64; 6]) -> bool {
-    is_quick(call, arguments) || uses_mailboxes(call) || super::machine_files::is_on_files(call, arguments)
+    is_quick(call, arguments) || uses_mailboxes(call) || super::lent_files::is_on_files(call, arguments)
 }
 
 /// Whether the guest can answer a call if its files have mailboxes.

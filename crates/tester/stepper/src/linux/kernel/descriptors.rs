@@ -16,6 +16,7 @@ use ovid_sorted::SortedMap;
 
 use super::open_files::{Channel, Copies, File, Socket};
 use crate::channels::Id;
+use crate::files::Ino;
 use crate::host::tracee::Tracee;
 use crate::sys::Descriptor;
 
@@ -26,6 +27,8 @@ pub(crate) struct Descriptors {
     fetched: SortedMap<(Tracee, RawFd), Descriptor>,
     /// Whether each descriptor that has been looked at in /proc is a regular file.
     regular: SortedMap<(Tracee, RawFd), bool>,
+    /// The inodes of the descriptors that each process has opened in the host's table.
+    opened: SortedMap<(Tracee, RawFd), Ino>,
     /// The id of the process that each pidfd refers to.
     pidfds: SortedMap<(Tracee, RawFd), i32>,
     /// The named pipe for which each placeholder was opened. Its `open` may still be waiting.
@@ -96,8 +99,14 @@ impl Descriptors {
         assert!(previous.is_none(), "a descriptor is fetched only once");
     }
 
-    pub(crate) fn has_fetched(&self, process: Tracee) -> bool {
-        self.fetched.range((process, 0)..=(process, RawFd::MAX)).next().is_some()
+    pub(super) fn opened(&self, process: Tracee, number: RawFd) -> Option<Ino> {
+        self.opened.get(&(process, number)).copied()
+    }
+
+    /// Remembers what would otherwise be looked up in /proc.
+    pub(crate) fn note_opened(&mut self, process: Tracee, number: RawFd, inode: Ino, is_regular: bool) {
+        self.opened.insert((process, number), inode);
+        self.regular.insert((process, number), is_regular);
     }
 
     /// Call this for each new descriptor that may refer to one of the host's files. A program can close a
@@ -105,6 +114,7 @@ impl Descriptors {
     pub(crate) fn note_new(&mut self, process: Tracee, number: RawFd) {
         self.fetched.remove(&(process, number));
         self.regular.remove(&(process, number));
+        self.opened.remove(&(process, number));
     }
 
     /// Notes that a descriptor now refers to another copy of its file.
@@ -118,6 +128,7 @@ impl Descriptors {
     pub(crate) fn forget(&mut self, process: Tracee, numbers: impl RangeBounds<u32>) {
         remove_range(&mut self.fetched, process, &numbers);
         remove_range(&mut self.regular, process, &numbers);
+        remove_range(&mut self.opened, process, &numbers);
         remove_range(&mut self.pidfds, process, &numbers);
         remove_range(&mut self.reserved, process, &numbers);
         self.closes += 1;

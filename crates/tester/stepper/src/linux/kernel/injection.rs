@@ -226,7 +226,7 @@ impl Kernel {
                 // The guest's last transfers need the process's descriptors, so they are settled before its
                 // death.
                 self.settle_transfers(tracee);
-                self.settle_closes(tracee);
+                self.settle_files(tracee);
             }
             if !libc::WIFSTOPPED(status) {
                 self.died(other, status);

@@ -18,6 +18,7 @@ use crate::host::tracee::{Errno, Tracee};
 use crate::maps::Mapping;
 use crate::shared::STATE;
 use crate::shared::clock::TICK_NS;
+use crate::shared::lent_files::Lifetime;
 use crate::sys::{self, Descriptor};
 use crate::{Error, Resource};
 
@@ -32,13 +33,16 @@ impl Kernel {
     pub(crate) fn prepare_files(&mut self) {
         self.report_closes();
         let (id, tracee) = (self.task().process, self.task().tracee);
-        // Linux dates files by a coarse clock, so the next reading of the calendar is later.
-        let lagging_ns = self.shared.clock.now().saturating_sub(TICK_NS);
-        let now_ns = self.shared.clock.epoch_ns.get().saturating_add(lagging_ns);
-        self.interceptor.caller = self.storage.caller(id, now_ns.into(), || tracee.proc_file("status"));
+        let now_ns = self.file_time(self.shared.clock.now());
+        self.interceptor.caller = self.storage.caller(id, now_ns, || tracee.proc_file("status"));
         if let Some(credentials) = &self.tasks[&self.current].credentials {
             credentials.apply_to(&mut self.interceptor.caller);
         }
+    }
+
+    /// Linux dates files by a coarse clock, so the next reading of the calendar is later.
+    pub(super) fn file_time(&self, now_ns: u64) -> i128 {
+        self.shared.clock.epoch_ns.get().saturating_add(now_ns.saturating_sub(TICK_NS)).into()
     }
 
     pub(crate) fn report_closes(&mut self) {
@@ -50,7 +54,7 @@ impl Kernel {
 
     /// Lets time pass for the files, and catches up with the other programs that use them.
     pub(crate) fn maintain_files(&mut self) {
-        self.shared.machine_files.step.update(|step| step.wrapping_add(1));
+        self.shared.lent_files.end(Lifetime::Step);
         self.storage.files.table().advance_to(self.shared.clock.now());
         self.storage.files.table().free_orphans_if_many();
         self.replace_superseded(None);
@@ -76,7 +80,17 @@ impl Kernel {
 
     /// The inode behind a descriptor, if it is in the host's table.
     pub(crate) fn inode_at(&self, process: Tracee, number: RawFd) -> Option<Ino> {
-        self.storage.files.table().inode_of(&fs::read_link(process.proc_path(&format!("fd/{number}"))).ok()?)
+        self.known_inode_at(process, number).or_else(|| {
+            let real = fs::read_link(process.proc_path(&format!("fd/{number}"))).ok()?;
+            self.storage.files.table().inode_of(&real)
+        })
+    }
+
+    /// The same, if that needs no look into /proc.
+    pub(crate) fn known_inode_at(&self, process: Tracee, number: RawFd) -> Option<Ino> {
+        let opened =
+            self.descriptors.opened(process, number).filter(|&it| self.storage.files.table().has(it));
+        opened.or_else(|| self.inode_of(self.descriptors.fetched(process, number)?))
     }
 
     pub(crate) fn inode_of(&self, file: &Descriptor) -> Option<Ino> {

@@ -5,6 +5,7 @@ use std::os::fd::RawFd;
 
 use ovid_sorted::{SortedMap, SortedSet};
 
+use super::lent_files::Role;
 use crate::DiskUse;
 use crate::capabilities::{ALL, DAC_OVERRIDE};
 use crate::files::inode::Caller;
@@ -29,8 +30,8 @@ pub(crate) struct Storage {
     superseded: usize,
     /// Whether descriptors have closed since the watchers of files were last told.
     has_closed: bool,
-    /// The real files that the guest must not take for the machine's, by device and inode.
-    pub(super) withheld: SortedSet<[u64; 2]>,
+    /// Of the real files outside the store that have been opened, by device and inode.
+    pub(super) roles: SortedMap<[u64; 2], Role>,
 }
 
 /// What the program has done in this step. [`Step`](crate::Step) describes the fields.
@@ -74,7 +75,7 @@ impl Storage {
             untold: Vec::new(),
             superseded,
             has_closed: false,
-            withheld: SortedSet::new(),
+            roles: SortedMap::new(),
         }
     }
 

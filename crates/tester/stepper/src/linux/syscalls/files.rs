@@ -36,7 +36,7 @@ impl Syscall<'_> {
         })?;
         // The calls on a descriptor that has a duplicate are observable.
         if let Some(metadata) = file.metadata().ok().filter(Metadata::is_file)
-            && self.kernel.inode_of(&file).is_none()
+            && !self.kernel.storage.files.table().is_in_store(file.real_path())
         {
             self.kernel.withhold(&metadata);
         }
@@ -92,7 +92,7 @@ impl Syscall<'_> {
         let awaited = self.process_behind(old).ok();
         if (file.is_some()
             || awaited.is_some()
-            || new.is_none() && self.kernel.descriptors.has_fetched(self.call.process)
+            || new.is_none() && self.kernel.inode_at(self.call.process, old).is_some()
             || new.is_some_and(|new| self.kernel.descriptors.emulated(self.call.process, new).is_some()))
             && let Some(number @ 0..) = self.kernel.complete(self.call)
         {

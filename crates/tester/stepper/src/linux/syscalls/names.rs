@@ -6,12 +6,14 @@ use std::os::unix::fs::MetadataExt as _;
 use super::requests::{self, Request};
 use super::{Action, Call, Syscall, proc, status};
 use crate::channels::Name;
+use crate::files::Ino;
 use crate::files::attributes::DISK_DEVICE;
 use crate::files::inode::{Kind, WRITE};
 use crate::files::names::Entry;
 use crate::host::paths::{self, Target};
 use crate::host::tracee::Errno;
 use crate::linux::kernel::table::{self, Flag};
+use crate::shared::lent_files;
 use crate::{DiskUse, sys};
 
 impl Syscall<'_> {
@@ -31,6 +33,12 @@ impl Syscall<'_> {
         {
             own.apply_real_ids_to(&mut self.kernel.interceptor.caller);
         }
+        if let Request::Status { buffer, is_extended } = request
+            && let Some(inode) = self.described_inode(flags)
+        {
+            let status = self.kernel.storage.files.table().status(inode)?;
+            return status::write(self.call.tracee, buffer, &status, is_extended).map(|()| Action::Return(0));
+        }
         let targets = self.targets()?;
         if targets.iter().all(|target| target.file.entry.is_none()) || matches!(request, Request::Use) {
             return self.on_machine(&request, flags, targets);
@@ -47,9 +55,26 @@ impl Syscall<'_> {
         let (Some(entry), Some(other), true) = (&first.entry, &last.entry, first.mount == last.mount) else {
             return Err(Errno(libc::EXDEV));
         };
-        let result = self.in_table(request, entry, other)?;
+        let result = match request {
+            Request::Status { buffer, is_extended } => {
+                self.show_status(&targets[0], entry, buffer, is_extended).map(|()| 0)
+            }
+            Request::Watch(number, mask) => self.watch_in_table(number, entry, mask),
+            _ => self.in_table(request, entry, other),
+        }?;
         self.kernel.replace_superseded(Some(self.call));
         Ok(Action::Return(result))
+    }
+
+    /// The file whose descriptor a call asks about, if that is known without a look into /proc.
+    fn described_inode(&self, flags: i32) -> Option<Ino> {
+        if flags & libc::AT_EMPTY_PATH == 0 {
+            return None;
+        }
+        let inode = self.kernel.known_inode_at(self.call.process, self.call.fd())?;
+        let has_no_path = table::row(self.call.number()).has(Flag::OnDescriptor)
+            || self.call.tracee.read(self.call.arguments()[1], 1).is_ok_and(|it| it == [0]);
+        has_no_path.then_some(inode)
     }
 
     /// The files that a call names.
@@ -72,7 +97,7 @@ impl Syscall<'_> {
     /// Lets the kernel run a call with its real paths.
     pub(super) fn pass_with(&mut self, targets: Vec<Target>) -> Result<Action, Errno> {
         self.kernel.on_path_use(self.call, &targets)?;
-        self.kernel.lend_target(self.call, &targets[0]);
+        self.kernel.lend_from_machine(self.call, &targets[0]);
         Ok(self
             .kernel
             .interceptor
@@ -80,17 +105,29 @@ impl Syscall<'_> {
             .map_or(Action::Resume, Action::Return))
     }
 
+    fn show_status(
+        &self,
+        target: &Target,
+        entry: &Entry,
+        buffer: u64,
+        is_extended: bool,
+    ) -> Result<(), Errno> {
+        let found = self.kernel.storage.files.table().existing(entry);
+        if found == Err(Errno::NOENT) {
+            self.kernel.lend_from_table(self.call, target, &lent_files::Status::MISSING);
+        }
+        let status = self.kernel.storage.files.table().status(found?)?;
+        if target.file.lifetime.is_some() {
+            self.kernel.lend_from_table(self.call, target, &status::for_guest(&status));
+        }
+        status::write(self.call.tracee, buffer, &status, is_extended)
+    }
+
     /// `other` is the second file of a link or a rename.
     fn in_table(&mut self, request: Request, entry: &Entry, other: &Entry) -> Result<i64, Errno> {
-        if let Request::Watch(number, mask) = request {
-            return self.watch_in_table(number, entry, mask);
-        }
         let (mut table, caller) = (self.kernel.storage.files.table(), &self.kernel.interceptor.caller);
         let inode = table.existing(entry);
         match request {
-            Request::Status { buffer, is_extended } => {
-                status::write(self.call.tracee, buffer, &table.status(inode?)?, is_extended)?;
-            }
             Request::DiskStatus(buffer) => {
                 let is_disk = table.device(inode?) == DISK_DEVICE;
                 let kind = if is_disk { libc::EXT4_SUPER_MAGIC } else { libc::TMPFS_MAGIC };
@@ -136,7 +173,9 @@ impl Syscall<'_> {
             Request::SetAttribute(name, value, how) => {
                 table.set_extended_attribute(caller, inode?, &name, value, how)?;
             }
-            Request::Watch(..) | Request::Use => unreachable!("they have been handled"),
+            Request::Status { .. } | Request::Watch(..) | Request::Use => {
+                unreachable!("they have been handled")
+            }
         }
         Ok(0)
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use libc::{O_ACCMODE, O_PATH, O_RDONLY};
 
-use super::{Action, Call, Syscall, proc};
+use super::{Action, Call, Syscall, proc, status};
 use crate::Notice;
 use crate::channels::Name;
 use crate::files::inode::Kind;
@@ -14,6 +14,7 @@ use crate::host::paths::Target;
 use crate::host::tracee::Errno;
 use crate::linux::kernel::arch::libc;
 use crate::shared::STATE;
+use crate::shared::lent_files::Status;
 
 impl Syscall<'_> {
     pub(super) fn open(&mut self) -> Result<Action, Errno> {
@@ -24,7 +25,11 @@ impl Syscall<'_> {
         }
         match &targets[0].file.entry {
             _ if targets[0].name.is_empty() => Err(Errno::NOENT),
-            Some(entry) => self.open_in_table(entry),
+            Some(entry) => self.open_in_table(entry).inspect_err(|&errno| {
+                if errno == Errno::NOENT && entry.inode.is_none() {
+                    self.kernel.lend_from_table(self.call, &targets[0], &Status::MISSING);
+                }
+            }),
             None => self.open_on_machine(targets),
         }
     }
@@ -54,19 +59,26 @@ impl Syscall<'_> {
         {
             return Err(Errno(libc::ETXTBSY));
         }
-        // The real file of an image may also have a path on the machine.
-        if !self.kernel.has_root()
-            && !self.kernel.storage.files.table().is_own_path(opening.inode, &opening.real)
-            && let Ok(metadata) = opening.real.metadata()
-        {
-            self.kernel.withhold(&metadata);
-        }
-        let is_pipe = self.kernel.storage.files.table().kind(opening.inode) == Kind::Pipe;
-        let action = if is_pipe && flags & O_PATH == 0 {
+        let kind = self.kernel.storage.files.table().kind(opening.inode);
+        let action = if kind == Kind::Pipe && flags & O_PATH == 0 {
             self.open_fifo(Name::Own(opening.inode.0), &opening.real, opening.real_flags)?
         } else {
-            Action::Return(self.open_instead(&opening.real, opening.real_flags)?)
+            let number = self.open_instead(&opening.real, opening.real_flags)?;
+            if matches!(kind, Kind::Regular | Kind::Folder) {
+                let is_regular = kind == Kind::Regular;
+                self.kernel.descriptors.note_opened(
+                    self.call.process,
+                    number as i32,
+                    opening.inode,
+                    is_regular,
+                );
+            }
+            Action::Return(number)
         };
+        if !self.kernel.storage.files.table().is_in_store(&opening.real) {
+            let status = self.kernel.storage.files.table().status(opening.inode)?;
+            self.kernel.lend_from_image(opening.inode, &opening.real, &status::for_guest(&status));
+        }
         self.kernel.storage.files.table().finish_opening(&self.kernel.interceptor.caller, &opening)?;
         Ok(action)
     }

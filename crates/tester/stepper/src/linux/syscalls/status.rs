@@ -7,6 +7,7 @@ use libc::{stat, statx};
 use crate::files::attributes::{DISK_DEVICE, MEMORY_DEVICE, Status};
 use crate::files::{PAGE, SECTOR_BYTES};
 use crate::host::tracee::{Errno, Tracee};
+use crate::shared::lent_files;
 
 /// A C struct that starts as zeros. Both architectures are little-endian, so a field's width matters only if
 /// its value is large.
@@ -16,7 +17,13 @@ pub(super) fn write(tracee: Tracee, buffer: u64, status: &Status, is_extended: b
     tracee.write(buffer, &if is_extended { extended(status) } else { plain(status) }.0)
 }
 
-/// The same for the character device with this major and minor number.
+pub(super) fn for_guest(status: &Status) -> lent_files::Status {
+    let bytes = plain(status).0;
+    let mut words = bytes.as_chunks().0.iter().map(|&word| u64::from_le_bytes(word));
+    lent_files::Status(std::array::from_fn(|_| words.next().unwrap_or(0)))
+}
+
+/// Like [`write()`], for the character device with this major and minor number.
 pub(super) fn write_device(
     tracee: Tracee,
     buffer: u64,

@@ -13,7 +13,7 @@ use crate::host::call::{self, Call};
 use crate::host::tracee::Tracee;
 use crate::linux::kernel::Kernel;
 use crate::linux::kernel::trace_error::TraceError;
-use crate::shared::machine_files::is_on_files;
+use crate::shared::lent_files::is_on_files;
 use crate::shared::{BASE, STATE};
 
 impl Kernel {
@@ -78,8 +78,8 @@ impl Kernel {
         if used_now > POOL_BYTES {
             return None;
         }
-        tracee.patch(pool + used, &stub).ok()?;
-        tracee.patch(pool + 8, &used_now.to_ne_bytes()).ok()?;
+        tracee.write(pool + used, &stub).ok()?;
+        tracee.write_words(pool + 8, &[used_now]).ok()?;
         Some(pool + used)
     }
 
@@ -88,7 +88,8 @@ impl Kernel {
         if let Ok([mark, used]) = tracee.read_words(pool) {
             return (mark == MARK && used < POOL_BYTES).then_some(used);
         }
-        let access = libc::PROT_READ | libc::PROT_EXEC;
+        // A stub in read-only memory would take two calls for each word.
+        let access = libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC;
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         let address =
             self.inject(tracee, libc::SYS_mmap, &[pool, POOL_BYTES, access as u64, flags as u64]).ok()?;
@@ -96,7 +97,7 @@ impl Kernel {
             self.try_inject(tracee, libc::SYS_munmap, &[address, POOL_BYTES]);
             return None;
         }
-        tracee.patch(pool, &MARK.to_ne_bytes()).ok().map(|()| 16)
+        tracee.write_words(pool, &[MARK]).ok().map(|()| 16)
     }
 }
 

@@ -1,4 +1,4 @@
-// machine_files FOLDER: repeats the calls that the guest answers for the machine's files, and prints their results.
+// lent_files FOLDER: repeats the calls that the guest answers for files, and prints their results.
 #define _GNU_SOURCE
 #include <assert.h>
 #include <errno.h>
@@ -29,9 +29,10 @@ static const char *at(const char *name) {
     return name[0] == '/' ? name : path;
 }
 
-// The time of the last access is the machine's, and changes with the first read.
 static void show_status(long result, struct stat *it) {
     if (result < 0) return;
+    // On the machine, the time of the last access is real.
+    if (it->st_ino >> 40) printf("%ld.%ld ", it->st_atime, it->st_atim.tv_nsec);
     printf("%lu %lu %lu %o %u %u ", it->st_dev, it->st_ino, (long)it->st_nlink, it->st_mode, it->st_uid, it->st_gid);
     printf("%ld %ld %ld.%ld %ld, ", it->st_size, (long)it->st_blksize, it->st_mtime, it->st_mtim.tv_nsec, it->st_ctim.tv_nsec);
 }
@@ -57,19 +58,36 @@ static void use(const char *name) {
     CALL(read, file, text, 7);
     CALL(pread64, file, text + 7, 7, 7);
     printf("%s, ", text);
-    if (strcmp(name, "locked") == 0) flock(file, LOCK_SH);
+    if (strstr(name, "locked")) flock(file, LOCK_SH);
     CALL(read, file, text, 1);
+    show_status(CALL(fstat, file, &status), &status);
+    show_status(CALL(newfstatat, AT_FDCWD, path, &status, 0), &status);
     CALL(close, file);
     CALL(close, file);
 }
 
 static void *use_all(void *unused) {
     const char *names[] = {"plain", "locked", "link", "dangling", "inward", "nothing", "plain/", "nothing/../plain",
-                           "hidden", "twice", "/node/twice", "twice"};
+                           "hidden", "twice", "/node/twice", "twice", "/node/plain", "/node/locked", "/node/moved",
+                           "/node/changed", "/node/new", "/node", "/node/plain/"};
     for (int round = 0; round < 4; round++) {
         for (int index = 0; index < sizeof names / sizeof *names; index++) use(names[index]);
-        // The machine's link now leads somewhere.
+        // What has just been looked at changes. The machine's link now leads somewhere.
+        use("/node/new");
         close(open("/node/new", O_CREAT | O_WRONLY, 0644));
+        use("/node/new");
+        int reader = open("/node/changed", O_RDONLY), writer = open("/node/changed", O_WRONLY | O_APPEND);
+        use("/node/changed");
+        write(writer, "more", 4);
+        use("/node/changed");
+        CALL(pread64, reader, (char[64]){0}, 64, 0);
+        use("/node/plain");
+        chmod("/node/plain", 0640 + round);
+        use("/node/plain");
+        rename(round % 2 ? "/node/moved" : "/node/plain", round % 2 ? "/node/plain" : "/node/moved");
+        use("/node/plain");
+        close(reader);
+        close(writer);
     }
     return unused;
 }

@@ -48,9 +48,15 @@ pub(crate) fn advice_against_forks(process: i32) -> Vec<[u64; 3]> {
     parse_advice(&read(process, "smaps"))
 }
 
-/// The text of the map, in which each mapped file has its disguise.
-pub(crate) fn disguised(process: i32, disguise: impl FnMut(&Mapping) -> Disguise) -> String {
-    rewrite(&String::from_utf8_lossy(&read(process, "maps")), disguise)
+/// The text of the map, in which each mapped file has its disguise. `hides` gets the start of each mapping.
+pub(crate) fn disguised(
+    process: i32,
+    hides: impl Fn(u64) -> bool,
+    disguise: impl FnMut(&Mapping) -> Disguise,
+) -> String {
+    let maps = read(process, "maps");
+    let shown = lines(&maps).filter(|line| !parse_range(line).is_some_and(|it| hides(it.start)));
+    rewrite(&String::from_utf8_lossy(&shown.collect::<Vec<_>>().join(&b'\n')), disguise)
 }
 
 impl Mapping {

@@ -116,6 +116,14 @@ int main(int count, char **words) {
     printf("%ld\n", now.tv_nsec);
     usleep(1);
 
+    // The stubs of the patched sites do not show.
+    char line[4096];
+    int mappings = 0;
+    FILE *maps = fopen("/proc/self/maps", "r");
+    while (fgets(line, sizeof line, maps)) mappings++;
+    fclose(maps);
+    printf("%d mappings\n", mappings);
+
     struct rlimit limit = {file + 1, file + 1};
     use("nothing");
     setrlimit(RLIMIT_NOFILE, &limit);

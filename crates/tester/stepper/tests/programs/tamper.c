@@ -44,6 +44,12 @@ int main(int count, char **words) {
             struct sock_filter code[] = {BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 16), BPF_JUMP(BPF_JMP | BPF_JEQ, 0x8011, 0, 1),
                                          BPF_STMT(BPF_RET, SECCOMP_RET_ERRNO), BPF_STMT(BPF_RET, SECCOMP_RET_ALLOW)};
             if (prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &(struct sock_fprog){4, code}) == 0) puts("a secret filter");
+#ifdef __x86_64__
+        } else if (mode == 3) {
+            // The filter passes a few calls from this instruction of the guest, and `open` is not among them.
+            long call = SYS_open;
+            asm volatile("call *%3" : "+a"(call) : "D"(words[2]), "S"(O_RDONLY), "r"((char *)CODE + 76) : "rcx", "r11", "memory");
+#endif
         } else {
             STATE[2048 + rand() % 50] = (unsigned long[]){0, 1, 4095, -1, 1L << 63, rand()}[rand() % 6];
         }

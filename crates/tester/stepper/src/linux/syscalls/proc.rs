@@ -17,7 +17,7 @@ use crate::files::inode::{Attributes, Caller, Kind};
 use crate::host::procfs::Procfs;
 use crate::host::tracee::Tracee;
 use crate::host::view::{Resolved, bytes};
-use crate::linux::kernel::arch::libc;
+use crate::linux::kernel::arch::{self, libc};
 use crate::linux::kernel::interfaces::Interface;
 use crate::linux::kernel::priorities::Priorities;
 use crate::linux::kernel::process_view::JIFFY_NS;
@@ -153,9 +153,10 @@ impl Syscall<'_> {
         })
     }
 
-    /// The kernel's list, without the inodes and real paths of the files that each run creates anew.
+    /// The kernel's list, without the inodes and real paths of the files that each run creates anew. The
+    /// stubs of patched sites are left out, because patching must not change a run.
     fn memory_map(&mut self, tracee: Tracee) -> String {
-        maps::disguised(tracee.0, |mapping| {
+        maps::disguised(tracee.0, arch::is_in_stub, |mapping| {
             let own = self.kernel.storage.files.table().inode_of(&mapping.path);
             let (device, inode) = match own {
                 Some(inode) => (Some(self.kernel.storage.files.table().device(inode)), inode.0),

@@ -25,7 +25,6 @@ pub(crate) use ::libc;
 pub(crate) use self::cpuid::shows_feature;
 pub(crate) use self::hardware_random::IS_VISIBLE as SHOWS_HARDWARE_RANDOM;
 pub(crate) use self::operand::{flags, operand};
-#[cfg(feature = "preemption")]
 pub(crate) use self::patching::is_in_stub;
 pub(crate) use self::resumption::is_between_calls;
 pub(crate) use self::tracer_traps::{lift_traps, match_new_program, match_programs};

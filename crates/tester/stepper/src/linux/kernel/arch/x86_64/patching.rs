@@ -101,7 +101,6 @@ impl Kernel {
     }
 }
 
-#[cfg(feature = "preemption")]
 pub(crate) fn is_in_stub(address: u64) -> bool {
     sites::POOLS.into_iter().any(|pool| address.wrapping_sub(pool) < POOL_BYTES)
 }

@@ -67,7 +67,7 @@ pub struct Network {
     /// The sockets that hold a port, and those of them that receive new connections or datagrams.
     bound: SortedSet<(u16, SocketId)>,
     listening: SortedSet<(u16, SocketId)>,
-    /// Counts the changes that can give a datagram another way or another receiver.
+    /// Counts the changes that can give a packet another way or another receiver.
     routes_version: u64,
     /// What has been sent to other hosts in this step.
     outbox: Vec<Outgoing>,
@@ -201,6 +201,7 @@ impl Network {
         assert!(host != target && self.host(host).address.is_some());
         let address = self.host(target).address.expect("only hosts with addresses publish ports");
         self.host(host).forwarded_ports.insert(port, (target, (address, target_port).into()));
+        self.routes_version += 1;
     }
 
     /// Records the traffic from now on.
@@ -238,6 +239,7 @@ impl Network {
 
     /// Call this when links have been cut or restored.
     fn review_connections(&mut self) {
+        self.routes_version += 1;
         let connections = self.connections(|_| true);
         for &id in &connections {
             self.review_timeouts(id);

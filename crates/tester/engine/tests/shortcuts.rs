@@ -12,7 +12,7 @@ use std::process::Command;
 use std::rc::Rc;
 
 use ovid_agent::time::Time;
-use ovid_engine::{Engine, Error, Event, Host, Journal, Mount, Program, Settings};
+use ovid_engine::{Costs, Engine, Error, Event, Host, Journal, Mount, Program, Settings};
 
 use self::skip::skip;
 
@@ -72,6 +72,12 @@ fn run(journal: &Journal, pause_ms: u64, periods: &Rc<Cell<u32>>) -> (String, u3
     (String::from_utf8(text).unwrap(), periods.get())
 }
 
+fn stops_at(call: &str, costs: &Costs) -> u64 {
+    let table = costs.to_string();
+    let count = table.lines().find_map(|line| line.strip_suffix(call)?.trim().parse().ok());
+    count.unwrap_or(0)
+}
+
 // One test, because a process that another one starts could hold a program's pipes open.
 #[test]
 fn shortcuts_give_the_same_run() {
@@ -80,36 +86,12 @@ fn shortcuts_give_the_same_run() {
     let (temporary, periods) = (tempfile::tempdir().unwrap(), Rc::default());
     let path = |name: &str| temporary.path().canonicalize().unwrap().join(name);
     ovid_engine::pin_thread(0);
+    let began = Costs::so_far();
     let Some(unpatched) = start(&python, &path("unpatched"), |it| it.patches_calls = false) else { return };
     let (expected, all) = run(&unpatched, 1510, &periods);
     drop(unpatched);
-    for part in [
-        "send 5000",
-        "send again",
-        "read (4, ",
-        "read again",
-        "recv (9, ",
-        "ready",
-        "wait [(",
-        "poll [(",
-        "writev 72",
-        "modify None",
-        "signal 8",
-        "drain (8, ",
-        "drain again",
-        "await (",
-        "sendto 30",
-        "sendmsg 31",
-        "to peer 30",
-        "to peer Connection refused",
-        "recvfrom (5, ",
-        "('::ffff:10.0.10.1', 7100, 0, 0)",
-        "recvmsg ((8, [], 32, ",
-        "recvmsg ((30, [(0, 1, ",
-        "readv 30",
-        "select [[], [], []]",
-        "visit (",
-    ] {
+    let full_costs = Costs::so_far().since(&began);
+    for part in OUTCOMES {
         assert!(expected.contains(part), "{part}");
     }
 
@@ -117,8 +99,13 @@ fn shortcuts_give_the_same_run() {
     assert!(run(&logged, 1510, &periods).0 == expected, "the log of calls changes nothing");
     drop(logged);
 
+    let began = Costs::so_far();
     let journal = start(&python, &path("patched"), |_| {}).unwrap();
     assert!(run(&journal, 1510, &periods).0 == expected, "the guest answers as the stepper does");
+    let costs = Costs::so_far().since(&began);
+    for call in "recvmsg sendmsg readv socket setsockopt fcntl ioctl connect".split(' ') {
+        assert!(stops_at(call, &costs) < stops_at(call, &full_costs), "the guest takes {call}");
+    }
     journal.rewind(&path("second"));
     assert!(run(&journal, 1500, &periods).0 != expected);
     journal.rewind(&path("third"));
@@ -133,3 +120,38 @@ fn shortcuts_give_the_same_run() {
         "the runs start differently"
     );
 }
+
+/// Parts of the output that show that the peers meet each kind of result.
+const OUTCOMES: &[&str] = &[
+    "send 5000",
+    "send again",
+    "read (4, ",
+    "read again",
+    "recv (9, ",
+    "ready",
+    "wait [(",
+    "poll [(",
+    "writev 72",
+    "modify None",
+    "signal 8",
+    "drain (8, ",
+    "drain again",
+    "await (",
+    "sendto 30",
+    "sendmsg 31",
+    "to peer 30",
+    "to peer Connection refused",
+    "recvfrom (5, ",
+    "('::ffff:10.0.10.1', 7100, 0, 0)",
+    "recvmsg ((8, [], 32, ",
+    "recvmsg ((30, [(0, 1, ",
+    "readv 30",
+    "select [[], [], []]",
+    "visit (",
+    "dial 0 ",
+    "dial 111 ",
+    "dial 115 ",
+    "dialled [1, 1, 0]",
+    "served (0, 0)",
+    "served again",
+];

@@ -53,8 +53,14 @@ pub trait Network {
     /// Whether a socket that has a loan can send datagrams to `to`, or else to its peer, without a change in
     /// any socket on its host.
     fn sends_unnoticed(&self, socket: SocketId, to: Option<SocketAddr>) -> bool;
-    /// While this number stays the same, so do the answers of [`Network::sends_unnoticed`].
+    /// Whether a new TCP socket that dials this address is refused during the call.
+    fn refuses_at_once(&self, address: SocketAddr) -> bool;
+    /// While this number stays the same, so do the answers to the previous two questions.
     fn routes_version(&self) -> u64;
+    /// Whether it is a TCP socket whose close would neither wait nor change another of the program's sockets.
+    fn closes_unnoticed(&self, socket: SocketId) -> bool;
+    /// At least this many further sockets can be opened, and get a port.
+    fn spare_sockets(&self) -> usize;
     /// The sockets that have an address, including closed ones whose connection still exists.
     fn sockets(&self) -> Vec<SocketId>;
     /// The sockets whose waiters Linux would have woken since the last call, each with the events concerned.

@@ -175,8 +175,27 @@ impl net::Network for Interface {
         self.network.borrow_mut().sends_unnoticed(id, to)
     }
 
+    fn refuses_at_once(&self, address: SocketAddr) -> bool {
+        self.network.borrow().refuses_at_once(self.host, address)
+    }
+
     fn routes_version(&self) -> u64 {
         self.network.borrow().routes_version
+    }
+
+    fn closes_unnoticed(&self, id: SocketId) -> bool {
+        let network = self.network.borrow();
+        let socket = &network.sockets[&id];
+        let is_local = |other: &Socket| other.host == socket.host && other.owner != Owner::Master;
+        socket.protocol == Protocol::Tcp
+            && socket.state != State::Listen
+            && socket.options.linger_seconds.is_none()
+            && !socket.other.and_then(|other| network.sockets.get(&other)).is_some_and(is_local)
+    }
+
+    fn spare_sockets(&self) -> usize {
+        let network = self.network.borrow();
+        SOCKETS_MAX.saturating_sub(network.sockets.len()).min(network.spare_ports(self.host))
     }
 
     fn sockets(&self) -> Vec<SocketId> {

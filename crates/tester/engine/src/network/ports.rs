@@ -57,6 +57,22 @@ impl Network {
         Err(Errno::ADDRNOTAVAIL)
     }
 
+    /// At least this many calls of [`Self::choose_port`] succeed.
+    pub(super) fn spare_ports(&self, host: u32) -> usize {
+        EPHEMERAL_PORTS.len().saturating_sub(self.bound.len() + self.hosts[&host].forwarded_ports.len() + 1)
+    }
+
+    /// Whether an address is a closed TCP port of a host's own loopback interface.
+    pub(super) fn refuses_at_once(&self, host: u32, address: SocketAddr) -> bool {
+        let is_shared = self.hosts[&host].address.is_none();
+        let may_accept = |it: &Socket| it.protocol == Protocol::Tcp && (is_shared || it.host == host);
+        address.ip().is_loopback()
+            && self.locate(host, address.ip()).is_none()
+            && self.forward(host, address, address).is_none()
+            && !self.is_cut((host, host))
+            && !on_port(&self.listening, address.port()).any(|id| may_accept(&self.sockets[&id]))
+    }
+
     /// Claims a socket's local address. `listen` does that again, since a listener cannot share it.
     pub(super) fn take_port(&mut self, id: SocketId) -> Result<(), Errno> {
         let socket = &self.sockets[&id];

@@ -26,13 +26,13 @@ impl Network {
         assert!(host.address.is_some(), "a host that shares the loopback addresses has no networks");
         host.address = attachments.first().map(|it| it.address).or(host.address);
         host.attachments = Some(attachments);
-        self.routes_version += 1;
         self.review_connections();
     }
 
     /// For the hosts that are on all networks, each of these former addresses still leads to its host.
     pub fn set_detours(&mut self, detours: SortedMap<Ipv4Addr, u32>) {
         self.detours = detours;
+        self.routes_version += 1;
     }
 
     /// The host to which a connection from `from` takes a detour, and its present address.

@@ -34,6 +34,7 @@ impl Network {
             (socket.state, socket.peer) = (Listen, None);
             let port = socket.local.port();
             self.listening.insert((port, id));
+            self.routes_version += 1;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 """Two of these exchange random messages, read them in several ways, and print what each call has returned."""
 
+import fcntl
 import os
 import random
 import select
@@ -137,7 +138,7 @@ def gossip(own, addresses):
         "select": lambda _: selected(rng.choice((0, 0.001))),
         "datagram poll": lambda _: poller.poll(rng.randint(0, 1)),
     }
-    for _ in range(1200):
+    for _ in range(700):
         name = rng.choice(list(actions))
         attempt(name, lambda name=name: actions[name](rng.choice(own)))
 
@@ -150,6 +151,52 @@ def visit():
             for _ in range(2):
                 attempt("visit", lambda: visitor.recv(99))
         time.sleep(0.02)
+
+
+def dial():
+    """Dials a port of this host that is sometimes open, and ports of the other host, and uses what it gets."""
+    options = [
+        (socket.IPPROTO_TCP, name) for name in (socket.TCP_NODELAY, socket.TCP_KEEPIDLE, socket.TCP_KEEPCNT)
+    ]
+    addresses = [("127.0.0.1", 7200)] * 4 + [(f"10.0.10.{3 - me}", port) for port in (7200, 7201)]
+    for _ in range(200):
+        (host, port), family = rng.choice(addresses), rng.choice((socket.AF_INET, socket.AF_INET6))
+        with socket.socket(family, socket.SOCK_STREAM | rng.choice((0, 0, 0, socket.SOCK_NONBLOCK))) as link:
+            option, twin = rng.choice(options), link.dup() if rng.random() < 0.1 else link
+            link.setsockopt(*option, rng.randint(1, 9))
+            if family == socket.AF_INET6:
+                host = f"::ffff:{host}"
+                link.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            if rng.random() < 0.3:
+                link.setblocking(rng.random() < 0.5)
+            if rng.random() < 0.3:
+                fcntl.fcntl(link, fcntl.F_SETFL, rng.choice((0, os.O_NONBLOCK, os.O_APPEND)))
+            say("flags", fcntl.fcntl(link, fcntl.F_GETFL))
+            for _ in range(rng.choice((1, 1, 2))):
+                attempt("dial", partial(link.connect_ex, (host, port)))
+            if rng.random() < 0.3:
+                attempt(
+                    "dialled", lambda link=link: [len(it) for it in select.select([link], [link], [], 0.001)]
+                )
+                attempt(
+                    "socket",
+                    lambda it=link, option=option: (it.fileno(), it.getsockname(), it.getsockopt(*option)),
+                )
+            if rng.random() < 0.1:
+                attempt("watch", partial(common.register, link))
+        twin.close()
+
+
+def serve():
+    while True:
+        with socket.create_server(("0.0.0.0", 7200)) as server:
+            for _ in range(12):
+                with server.accept()[0] as link:
+                    link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                    for _ in range(rng.randrange(3)):
+                        link.setblocking(rng.random() < 0.5)
+                        attempt("served", partial(link.recv, 1))
+        time.sleep(0.03)
 
 
 def new_datagram_socket(port, family=socket.AF_INET):
@@ -190,7 +237,8 @@ mapped = [(f"::ffff:{host}", port) for host, port in targets]
 datagrams = [new_datagram_socket(port, socket.AF_INET6) for port in (7103, 7104)]
 datagrams[1].connect(mapped[0])
 threading.Thread(target=gossip, args=[datagrams, mapped], daemon=True).start()
-threading.Thread(target=visit, daemon=True).start()
+for task in (visit, dial, serve):
+    threading.Thread(target=task, daemon=True).start()
 for _ in range(2):
     threading.Thread(target=block, args=[incoming[3]], daemon=True).start()
 threading.Thread(target=poll, args=[incoming[:2], select.EPOLLIN], daemon=True).start()

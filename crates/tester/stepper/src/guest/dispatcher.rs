@@ -171,7 +171,7 @@ extern "C" fn dispatch() -> ! {
     if is_on_file {
         continue_on_file(context, base);
     }
-    if shared.admit(call, quick::is_unobservable(call) || call == number::EPOLL_CTL) {
+    if shared.admit(call, quick::is_unobservable(call) || sockets::is_unobservable(call)) {
         continue_call(context, base);
     }
     while let Some(slot) = next_thread() {

@@ -1,11 +1,13 @@
-//! Answers [`transfers`] and [`polling`] from the mailboxes. They take the same virtual time as in the
-//! stepper.
+//! Answers [`transfers`], [`polling`] and the calls on [`connections`] from the mailboxes. They take the same
+//! virtual time as in the stepper.
 //!
 //! Each function returns `None`, before it has changed anything, if the call needs the stepper. If an access
 //! to the program's memory faults, the stepper makes the call fail with `EFAULT`.
 
 #![expect(clippy::cast_possible_truncation, reason = "the kernel truncates these arguments in the same way")]
 
+#[path = "sockets/connections.rs"]
+mod connections;
 #[path = "sockets/polling.rs"]
 mod polling;
 #[path = "sockets/transfers.rs"]
@@ -16,7 +18,7 @@ use core::sync::atomic::{Ordering, compiler_fence};
 
 use crate::shared;
 use crate::shared::costs::Price;
-use crate::shared::mailboxes::{Entry, LOG_ENTRIES, Mailbox, Route};
+use crate::shared::mailboxes::{Destination, Entry, LOG_ENTRIES, Mailbox, Route};
 use crate::shared::quick::{self, Answer, number};
 use crate::shared::{NEVER, Phase};
 
@@ -24,9 +26,15 @@ type Attempt = Option<Answer>;
 
 /// Whether a call is worth an [`attempt`]. Only the stepper can tell whether a transfer on any other file is
 /// observable.
-pub(crate) fn is_candidate(call: i64, [file, ..]: [u64; 6]) -> bool {
-    matches!(call, number::POLL | number::PPOLL | number::SELECT | number::PSELECT6)
-        || quick::uses_mailboxes(call) && route(file as i32).is_some()
+pub(crate) fn is_candidate(call: i64, arguments: [u64; 6]) -> bool {
+    matches!(call, number::POLL | number::PPOLL | number::SELECT | number::PSELECT6 | number::SOCKET)
+        || (quick::uses_mailboxes(call) || quick::sets_mode(call, arguments))
+            && route(arguments[0] as i32).is_some()
+}
+
+/// Whether no other thread can tell that one of the candidates has happened.
+pub(crate) fn is_unobservable(call: i64) -> bool {
+    matches!(call, number::EPOLL_CTL | number::FCNTL | number::IOCTL)
 }
 
 pub(crate) fn attempt(call: i64, arguments: [u64; 6]) -> Attempt {
@@ -45,6 +53,14 @@ pub(crate) fn attempt(call: i64, arguments: [u64; 6]) -> Attempt {
         number::EPOLL_WAIT | number::EPOLL_PWAIT => polling::take_events(call, arguments),
         number::POLL | number::PPOLL => polling::poll(call, arguments),
         number::SELECT | number::PSELECT6 => polling::select(call, arguments),
+        _ if !all.are_files_quiet.get() => None,
+        number::SOCKET => connections::open(arguments),
+        number::SETSOCKOPT => connections::set_option(arguments),
+        number::FCNTL | number::IOCTL if quick::sets_mode(call, arguments) => {
+            connections::set_mode(call, arguments)
+        }
+        number::CONNECT => connections::dial(arguments),
+        number::CLOSE => connections::close(arguments[0] as i32),
         _ => None,
     }
 }
@@ -88,6 +104,13 @@ fn claim_outbox(length: usize) -> Entry {
         length: length as u32,
         ..Entry::default()
     }
+}
+
+/// The slot of a known destination. `name` is the address of a `sockaddr`, or 0.
+fn find_destination(socket: u32, [name, length]: [u64; 2]) -> Option<usize> {
+    let length = if name == 0 { 0 } else { length as u32 as usize };
+    let destination = Destination::new(socket, length, |index| load(name, index))?;
+    Some(destination.slot()).filter(|&slot| shared().mailboxes.destination(slot).get() == destination)
 }
 
 fn mailbox_of(file: i32) -> Option<&'static Cell<Mailbox>> {

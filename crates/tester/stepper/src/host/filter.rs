@@ -19,6 +19,8 @@ pub(crate) enum Rule<'a> {
     StopIfAny(u32, &'a [c_int]),
     /// Stop unless the call's instruction ends at this address.
     StopUnlessFrom(u32),
+    /// Allow the call from there if the argument at this index has this value. If not, its next rule applies.
+    AllowFromWith(u32, u32, c_int),
 }
 
 /// The first rule for a call applies.
@@ -53,6 +55,11 @@ fn instructions(rule: Rule<'_>) -> Vec<sock_filter> {
         Rule::Refuse(errno) => vec![decide(SECCOMP_RET_ERRNO | errno as u32)],
         Rule::StopIfGiven(index) => stop_unless(16 + 8 * index, 0),
         Rule::StopUnlessFrom(address) => stop_unless(8, address),
+        Rule::AllowFromWith(address, index, value) => {
+            let test = |offset, value, distance| [load(offset), jump(BPF_JEQ, value, 0, distance)];
+            [test(16 + 8 * index, value as u32, 5), test(8, address, 3), test(12, 0, 1), [allow, load(0)]]
+                .concat()
+        }
         Rule::StopWith(flags) => {
             let test = |(index, flag): (u32, c_int), distance| {
                 [load(16 + 8 * index), jump(BPF_JSET, flag as u32, distance, 0)]

@@ -125,6 +125,11 @@ impl Epolls {
         }
     }
 
+    #[allow(dead_code, reason = "only the guest uses it")]
+    pub(crate) fn is_watched(&self, socket: u32) -> bool {
+        self.latest_watch(socket).get() != 0
+    }
+
     pub(crate) fn is_watched_for_room(&self, socket: u32) -> bool {
         self.watches_of(socket).any(|watch| self.watch(watch).event.get().events & ROOM != 0)
     }

@@ -10,6 +10,9 @@
 //! The guest sends datagrams only to *destinations* at which the stepper has found that nothing on this host
 //! would notice them. A call that has to wait ends its thread's turn, and is logged too. The stepper then
 //! takes the wait over, and completes the call.
+//!
+//! The guest also creates and closes the placeholders of TCP sockets. A [`new_socket`] has no mailbox until
+//! the next stop, but it can get options, and be refused by a destination that is known to be closed.
 
 use core::cell::Cell;
 
@@ -23,6 +26,12 @@ pub(crate) struct Mailboxes {
     pub(crate) is_set_awaited: Flag,
     /// Whether a call that concerns only network sockets needs none of the stepper's work on other files.
     pub(crate) are_files_quiet: Flag,
+    /// Whether a thread waits for something that it checks again whenever a descriptor is closed.
+    pub(crate) is_change_awaited: Flag,
+    /// Whether the network has enough sockets and ports for a full log, and whether the refusals in one would
+    /// take no extra time.
+    pub(crate) may_open: Flag,
+    pub(crate) may_dial: Flag,
     /// The mailbox of the channel that the guest has written to, or 0.
     pub(crate) written_channel: Cell<u32>,
     /// The number of entries in the log, and of those that the stepper has repeated.
@@ -71,7 +80,8 @@ pub(crate) struct DatagramHeader {
     pub(crate) source: [u8; 28],
 }
 
-/// A UDP socket, and an address to which the guest may send from it.
+/// A UDP socket and an address to which the guest may send from it, or a kind of [`new_socket`] and an
+/// address that refuses it.
 #[repr(C)]
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Destination {
@@ -90,7 +100,7 @@ pub(crate) struct Entry {
     pub(crate) start: u32,
     pub(crate) length: u32,
     pub(crate) at_ns: u64,
-    /// The slot of a thread that waits, or that of a datagram's destination.
+    /// The slot of a thread that waits, or that of a destination.
     pub(crate) slot: usize,
     /// The deadline of a wait, or a datagram's reading of the calendar.
     pub(crate) time_ns: u64,
@@ -109,6 +119,14 @@ impl Operation {
     pub(crate) const AWAIT_INPUT: Self = Self(4);
     /// A `poll`, a `select` or an `epoll_wait` waits. The bytes are an array of `pollfd`.
     pub(crate) const AWAIT_FILES: Self = Self(5);
+    /// The bytes are the family and the type, as integers.
+    pub(crate) const OPEN: Self = Self(6);
+    /// The bytes are the level, the name and the value, as integers.
+    pub(crate) const SET_OPTION: Self = Self(7);
+    pub(crate) const REFUSED_DIAL: Self = Self(8);
+    pub(crate) const CLOSE: Self = Self(9);
+    pub(crate) const SET_BLOCKING: Self = Self(10);
+    pub(crate) const SET_NONBLOCKING: Self = Self(11);
 }
 
 #[repr(transparent)]
@@ -165,6 +183,9 @@ impl Mailbox {
     pub(crate) const DATAGRAMS: u16 = 64;
     /// A blocking read has a timeout.
     pub(crate) const TIMED: u16 = 128;
+    pub(crate) const TCP: u16 = 256;
+    /// Closing it changes no other socket on this host, and never waits.
+    pub(crate) const CLOSABLE: u16 = 512;
 }
 
 impl Buffer {
@@ -174,7 +195,31 @@ impl Buffer {
     }
 }
 
-pub(crate) const SOCKETS_MAX: usize = 50_001;
+/// What the route of a TCP socket has in place of a mailbox, if the guest has created it since the last stop.
+/// The mailboxes with these indexes stay empty.
+pub(crate) mod new_socket {
+    /// It may not dial.
+    pub(crate) const OTHER: u32 = 50_001;
+    /// It is blocking, and has neither an address nor an option that restricts its peers.
+    pub(crate) const V4: u32 = OTHER + 1;
+    pub(crate) const V6: u32 = OTHER + 2;
+}
+
+/// Whether Linux accepts this value for an option of any TCP socket, and its mailbox stays the same. Runtimes
+/// set several of these on every connection.
+pub(crate) fn is_routine_option(level: i32, name: i32, value: i32) -> bool {
+    match (level, name) {
+        // `SO_REUSEADDR`, `SO_KEEPALIVE` and `TCP_NODELAY`.
+        (1, 2 | 9) | (6, 1) => true,
+        // `TCP_KEEPIDLE` and `TCP_KEEPINTVL`, `TCP_KEEPCNT`, and `TCP_USER_TIMEOUT`.
+        (6, 4 | 5) => (1..=32_767).contains(&value),
+        (6, 6) => (1..=127).contains(&value),
+        (6, 18) => value >= 0,
+        _ => false,
+    }
+}
+
+pub(crate) const SOCKETS_MAX: usize = new_socket::V6 as usize + 1;
 pub(crate) const LOG_ENTRIES: usize = 256;
 pub(crate) const BUFFER_BYTES: usize = 128 << 10;
 /// The events that make a descriptor ready in each of the three sets of `select`.

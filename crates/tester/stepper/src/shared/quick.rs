@@ -30,7 +30,10 @@ pub(crate) fn is_quick(call: i64, [_, operation, ..]: [u64; 6]) -> bool {
 }
 
 pub(crate) fn is_worth_patching(call: i64, arguments: [u64; 6]) -> bool {
-    is_quick(call, arguments) || uses_mailboxes(call) || super::lent_files::is_on_files(call, arguments)
+    is_quick(call, arguments)
+        || uses_mailboxes(call)
+        || sets_mode(call, arguments)
+        || super::lent_files::is_on_files(call, arguments)
 }
 
 /// Whether the guest can answer a call if its files have mailboxes.
@@ -39,6 +42,12 @@ pub(crate) fn uses_mailboxes(call: i64) -> bool {
         || matches!(call, number::WRITE | number::WRITEV | number::SENDTO | number::SENDMSG)
         || matches!(call, number::EPOLL_CTL | number::EPOLL_WAIT | number::EPOLL_PWAIT)
         || matches!(call, number::POLL | number::PPOLL | number::SELECT | number::PSELECT6)
+        || matches!(call, number::SOCKET | number::SETSOCKOPT | number::CONNECT | number::CLOSE)
+}
+
+/// Whether it is `F_SETFL` or `FIONBIO`, which the guest can answer for a network socket.
+pub(crate) fn sets_mode(call: i64, [_, command, ..]: [u64; 6]) -> bool {
+    matches!((call, command as u32), (number::FCNTL, 4) | (number::IOCTL, 0x5421))
 }
 
 /// Whether no other thread can tell that one of these calls has happened.
@@ -217,6 +226,7 @@ pub(crate) mod number {
     pub(crate) const LSTAT: i64 = [6, -12][ARCH];
     pub(crate) const POLL: i64 = [7, -2][ARCH];
     pub(crate) const RT_SIGPROCMASK: i64 = [14, 135][ARCH];
+    pub(crate) const IOCTL: i64 = [16, 29][ARCH];
     pub(crate) const PREAD64: i64 = [17, 67][ARCH];
     pub(crate) const READV: i64 = [19, 65][ARCH];
     pub(crate) const WRITEV: i64 = [20, 66][ARCH];
@@ -225,11 +235,15 @@ pub(crate) mod number {
     pub(crate) const SCHED_YIELD: i64 = [24, 124][ARCH];
     pub(crate) const NANOSLEEP: i64 = [35, 101][ARCH];
     pub(crate) const GETPID: i64 = [39, 172][ARCH];
+    pub(crate) const SOCKET: i64 = [41, 198][ARCH];
+    pub(crate) const CONNECT: i64 = [42, 203][ARCH];
     pub(crate) const SENDTO: i64 = [44, 206][ARCH];
     pub(crate) const RECVFROM: i64 = [45, 207][ARCH];
     pub(crate) const SENDMSG: i64 = [46, 211][ARCH];
     pub(crate) const RECVMSG: i64 = [47, 212][ARCH];
+    pub(crate) const FCNTL: i64 = [72, 25][ARCH];
     pub(crate) const READLINK: i64 = [89, -14][ARCH];
+    pub(crate) const SETSOCKOPT: i64 = [54, 208][ARCH];
     pub(crate) const GETTID: i64 = [186, 178][ARCH];
     pub(crate) const FUTEX: i64 = [202, 98][ARCH];
     pub(crate) const CLOCK_GETTIME: i64 = [228, 113][ARCH];

@@ -3,13 +3,13 @@
 use core::ptr::copy_nonoverlapping;
 
 use super::{
-    Attempt, CHANNEL, ENTRIES_MAX, claim_outbox, done, load, log, mailbox_of, outbox_room, socket_of, store,
-    wait,
+    Attempt, CHANNEL, ENTRIES_MAX, claim_outbox, done, find_destination, load, log, mailbox_of, outbox_room,
+    socket_of, store, wait,
 };
 use crate::errno::Errno;
 use crate::shared;
 use crate::shared::clock::TICK_NS;
-use crate::shared::mailboxes::{DatagramHeader, Destination, Entry, Mailbox, Operation};
+use crate::shared::mailboxes::{DatagramHeader, Entry, Mailbox, Operation};
 use crate::shared::quick::number;
 
 /// The arguments of a read or a write.
@@ -101,13 +101,7 @@ pub(super) fn write(call: i64, arguments: [u64; 6]) -> Attempt {
 
 /// `bytes` is the address of room in the outbox.
 fn send_datagram(message: Message, bytes: u64, length: usize) -> Attempt {
-    let [name, name_length] = message.name;
-    let name_length = if name == 0 { 0 } else { name_length as u32 as usize };
-    let destination = Destination::new(socket_of(message.file)?, name_length, |index| load(name, index))?;
-    let slot = destination.slot();
-    if shared().mailboxes.destination(slot).get() != destination {
-        return None;
-    }
+    let slot = find_destination(socket_of(message.file)?, message.name)?;
     message.gather(bytes, length);
     shared().clock.spend(TICK_NS);
     let time_ns = shared().clock.read_calendar();

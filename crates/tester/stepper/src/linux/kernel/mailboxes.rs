@@ -1,11 +1,14 @@
 //! Tells the guest which descriptors lead to which [`mailboxes`](crate::shared::mailboxes), and repeats its
 //! calls.
 
+mod connections;
+
 use std::cell::Cell;
 use std::os::fd::RawFd;
 
 use super::Kernel;
 use super::injection::TAMPERED;
+use super::network_stack::Target;
 use super::open_files::File;
 use super::table::{self, Flag};
 use super::threads::{Interest, State, Until, Wait};
@@ -29,6 +32,10 @@ impl Kernel {
         all.sent_bytes.set(0);
         all.written_channel.set(0);
         all.are_files_quiet.set(!self.storage.has_closes_to_report());
+        all.may_open.set(
+            self.is_server && self.net.try_network().is_some_and(|it| it.spare_sockets() >= LOG_ENTRIES),
+        );
+        all.may_dial.set(self.redials.are_free(LOG_ENTRIES as u64));
         let process = self.task().tracee;
         all.plain_set.set(match self.descriptors.emulated(process, self.progress.latest_epoll) {
             Some(File::Epoll(epoll)) if epoll.is_plain(process) => epoll.set,
@@ -86,9 +93,21 @@ impl Kernel {
     /// `None` unless the call has the result that the guest has given it. The guest has already updated the
     /// mailbox.
     fn repeat(&mut self, tracee: Tracee, entry: Entry) -> Option<()> {
-        if matches!(entry.operation, Operation::AWAIT_INPUT | Operation::AWAIT_FILES) {
-            return self.begin_wait(tracee, entry).filter(|()| entry.slot != self.shared.current.get());
+        match entry.operation {
+            Operation::AWAIT_INPUT | Operation::AWAIT_FILES if entry.slot != self.shared.current.get() => {
+                self.begin_wait(tracee, entry)
+            }
+            Operation::OPEN => self.repeat_open(tracee, entry),
+            Operation::SET_OPTION => self.repeat_option(tracee, entry),
+            Operation::SET_BLOCKING => self.repeat_mode(tracee, entry.file, true),
+            Operation::SET_NONBLOCKING => self.repeat_mode(tracee, entry.file, false),
+            Operation::REFUSED_DIAL => self.repeat_dial(tracee, entry),
+            Operation::CLOSE => self.repeat_close(tracee, entry.file),
+            _ => self.repeat_transfer(tracee, entry),
         }
+    }
+
+    fn repeat_transfer(&mut self, tracee: Tracee, entry: Entry) -> Option<()> {
         let length = entry.length as usize;
         let count = match (self.descriptors.emulated(tracee, entry.file)?, entry.operation) {
             (File::Socket(it), Operation::READ) => {
@@ -113,7 +132,10 @@ impl Kernel {
         if entry.operation == Operation::WRITE {
             return self.net.network().send(id, &bytes, None).ok();
         }
-        let (_, to) = self.net.destination(entry.slot).filter(|&(sender, _)| sender == id)?;
+        let to = match self.net.destination(entry.slot)? {
+            Target::Receiver(sender, to) if sender == id => to,
+            _ => return None,
+        };
         let dispatch = Dispatch { to, sent_ns: entry.time_ns.min(FOREVER_NS), ..Dispatch::default() };
         self.net.network().send_datagram(id, &bytes, dispatch).ok()
     }

@@ -4,18 +4,21 @@
 //! **Invariant.** After [`NetworkStack::renew_mailboxes`], each mailbox is exact or empty. A socket changes
 //! only by a call of the program, which marks it as stale, or with a wake.
 
+mod destinations;
+
 use std::cell::{OnceCell, RefCell, RefMut};
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ovid_sorted::SortedMap;
 
+use self::destinations::Destinations;
+pub(crate) use self::destinations::Target;
 use super::area::Area;
 use crate::Files;
 use crate::channels::{Channels, Id, Kind, News};
 use crate::host::socket::Address;
 use crate::net::{DRAINED, FAILED, Network, SocketId, State};
-use crate::shared::mailboxes::{BUFFER_BYTES, DatagramHeader, Destination, Mailbox, SOCKETS_MAX};
+use crate::shared::mailboxes::{BUFFER_BYTES, DatagramHeader, Mailbox, new_socket};
 
 pub(crate) struct NetworkStack {
     /// Only a server has one.
@@ -41,10 +44,7 @@ struct Table {
     /// The mailboxes that have got a part of the inbox, and the end of the last part.
     lent: Vec<u32>,
     lent_bytes: usize,
-    /// The true contents of the guest's destinations, by slot, and the network's version when they were
-    /// last checked.
-    destinations: SortedMap<usize, (SocketId, Option<SocketAddr>)>,
-    routes_version: u64,
+    destinations: Destinations,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,36 +135,21 @@ impl NetworkStack {
         }
     }
 
-    /// Lets the guest send a socket's further datagrams to the `sockaddr` in `given`, which stands for `to`.
-    pub(crate) fn add_destination(&self, id: SocketId, given: &[u8], to: Option<SocketAddr>) {
-        let mut table = self.table.borrow_mut();
-        let word = |index: usize| u32::from_ne_bytes(given.as_chunks().0[index]);
-        if let Some(&index) = table.indexes.get(&Source::Socket(id))
-            && let Some(destination) = Destination::new(index, given.len(), word)
-            && self.network().sends_unnoticed(id, to)
-        {
-            table.destinations.insert(destination.slot(), (id, to));
-            self.shared.mailboxes.destination(destination.slot()).set(destination);
+    /// Lets the guest take further calls with the `sockaddr` in `given`, if that is safe. `socket` is the
+    /// mailbox of a sender, or a kind of [`new_socket`].
+    pub(crate) fn add_destination(&self, socket: u32, given: &[u8], target: Target) {
+        if target.is_safe(self.network()) {
+            self.table.borrow_mut().destinations.add(&self.shared.mailboxes, socket, given, target);
         }
     }
 
-    /// The socket and the address of a destination. The slot may be forged.
-    pub(super) fn destination(&self, slot: usize) -> Option<(SocketId, Option<SocketAddr>)> {
-        self.table.borrow().destinations.get(&slot).copied()
-    }
-
-    fn retain_destinations(&self, table: &mut Table, keeps: impl Fn(SocketId, Option<SocketAddr>) -> bool) {
-        table.destinations.retain(|&slot, &mut (id, to)| {
-            let is_kept = keeps(id, to);
-            if !is_kept {
-                self.shared.mailboxes.destination(slot).take();
-            }
-            is_kept
-        });
+    /// The slot may be forged.
+    pub(super) fn destination(&self, slot: usize) -> Option<Target> {
+        self.table.borrow().destinations.get(slot)
     }
 
     pub(crate) fn close(&self, id: SocketId) {
-        self.retain_destinations(&mut self.table.borrow_mut(), |other, _| other != id);
+        self.table.borrow_mut().destinations.remove_socket(&self.shared.mailboxes, id);
         self.remove_mailbox(Source::Socket(id));
         self.network().close(id);
     }
@@ -217,9 +202,8 @@ impl NetworkStack {
         if table.lent.is_empty() {
             table.lent_bytes = 0;
         }
-        if !table.destinations.is_empty() && table.routes_version != self.network().routes_version() {
-            table.routes_version = self.network().routes_version();
-            self.retain_destinations(&mut table, |id, to| self.network().sends_unnoticed(id, to));
+        if let Some(network) = self.try_network() {
+            table.destinations.review(all, network);
         }
         while let Some(index) = table.stale.pop() {
             let Some(owner) = table.owner(index) else { continue };
@@ -264,11 +248,20 @@ impl NetworkStack {
     }
 
     fn fill(&self, table: &mut Table, index: u32, id: SocketId, usage: Usage) -> Mailbox {
-        let mut mailbox = Mailbox { flags: Mailbox::KNOWN | usage.flags, ..Mailbox::default() };
+        let closable = if self.network().closes_unnoticed(id) { Mailbox::CLOSABLE } else { 0 };
+        let mut mailbox = Mailbox { flags: usage.flags | closable, ..Mailbox::default() };
         let Some(loan) = self.network().loan(id) else {
-            let is_idle = self.network().events(id) == 0 && self.network().status(id).state == State::Listen;
-            return if is_idle { mailbox } else { Mailbox::default() };
+            let events = self.network().events(id);
+            // In the other states, the room for sending can change without a wake.
+            let is_stable = match self.network().status(id).state {
+                State::Listen => events == 0,
+                State::SynSent | State::Closed => events & (DRAINED | FAILED) == 0,
+                _ => false,
+            };
+            let flags = mailbox.flags | if is_stable { Mailbox::KNOWN } else { 0 };
+            return Mailbox { flags, events: events as u16, ..mailbox };
         };
+        mailbox.flags |= Mailbox::KNOWN;
         mailbox.events = loan.events() as u16;
         if !usage.is_plain {
             return mailbox;
@@ -332,7 +325,7 @@ impl Drop for NetworkStack {
 
 impl Table {
     fn add(&mut self, id: Source) -> Option<u32> {
-        if self.free.is_empty() && self.owners.len() + 1 < SOCKETS_MAX {
+        if self.free.is_empty() && self.owners.len() + 1 < new_socket::OTHER as usize {
             self.owners.push(None);
             self.free.push(self.owners.len() as u32);
         }

@@ -6,8 +6,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
-use libc::{AF_INET, AF_INET6, AF_NETLINK, EPOLLET, EPOLLONESHOT, POLLIN, SOL_SOCKET, c_int, pollfd};
+use libc::{
+    AF_INET, AF_INET6, AF_NETLINK, EPOLLET, EPOLLONESHOT, IPPROTO_TCP, POLLIN, SOL_SOCKET, c_int, pollfd,
+};
 use ovid_sorted::SortedMap;
 
 use super::area::Area;
@@ -17,7 +20,7 @@ use crate::channels::{Channels, Id, Kind, Mode};
 use crate::host::socket::Address;
 use crate::host::sockets::check_family;
 use crate::host::tracee::{Errno, Tracee};
-use crate::net::{FAILED, Network, Protocol, SocketId, Status};
+use crate::net::{FAILED, Network, Protocol, Setting, SocketId, Status};
 use crate::shared::mailboxes::Mailbox;
 use crate::sys::{Descriptor, EpollEvent};
 
@@ -139,6 +142,37 @@ impl File {
 }
 
 impl Socket {
+    /// `kind` is the type that `socket(2)` gets.
+    pub(crate) fn open(
+        stack: &Rc<NetworkStack>,
+        family: c_int,
+        protocol: Protocol,
+        kind: c_int,
+    ) -> Result<Self, Errno> {
+        let id = stack.network().open(protocol, family == AF_INET6)?;
+        let is_blocking = Cell::new(kind & libc::SOCK_NONBLOCK == 0);
+        Ok(Self { id, stack: Rc::clone(stack), family, protocol, is_blocking, options: RefCell::default() })
+    }
+
+    /// What an option of a connection that has an integer value means to the network.
+    pub(crate) fn setting_of(key: (c_int, c_int), value: u32) -> Option<Setting> {
+        let seconds = Duration::from_secs(value.into());
+        Some(match key {
+            (SOL_SOCKET, libc::SO_REUSEADDR) => Setting::ReuseAddress(value != 0),
+            (SOL_SOCKET, libc::SO_REUSEPORT) => Setting::ReusePort(value != 0),
+            (SOL_SOCKET, libc::SO_KEEPALIVE) => Setting::KeepAlive(value != 0),
+            (IPPROTO_TCP, libc::TCP_KEEPIDLE) => Setting::KeepAliveIdle(seconds),
+            (IPPROTO_TCP, libc::TCP_KEEPINTVL) => Setting::KeepAliveInterval(seconds),
+            (IPPROTO_TCP, libc::TCP_KEEPCNT) => Setting::KeepAliveProbes(value),
+            (IPPROTO_TCP, libc::TCP_USER_TIMEOUT) => {
+                Setting::UserTimeout((value > 0).then(|| Duration::from_millis(value.into())))
+            }
+            (IPPROTO_TCP, libc::TCP_SYNCNT) => Setting::SynRetries(value),
+            (libc::IPPROTO_IPV6, libc::IPV6_V6ONLY) => Setting::V6Only(value != 0),
+            _ => return None,
+        })
+    }
+
     /// For an operation that may change the socket.
     pub(crate) fn network(&self) -> &dyn Network {
         self.stack.mark_stale(self.id);
@@ -160,7 +194,7 @@ impl Socket {
             options.get(&(SOL_SOCKET, libc::SO_RCVTIMEO)).is_some_and(|it| it.iter().any(|&byte| byte != 0));
         let flag = |holds, flag| if holds { flag } else { 0 };
         let flags = flag(self.is_blocking.get(), Mailbox::BLOCKING)
-            | flag(is_datagram, Mailbox::DATAGRAMS)
+            | if is_datagram { Mailbox::DATAGRAMS } else { Mailbox::TCP }
             | flag(is_timed, Mailbox::TIMED);
         let is_plain =
             !is_datagram || self.family != AF_NETLINK && options.keys().all(|it| PLAIN_OPTIONS.contains(it));

@@ -35,6 +35,11 @@ impl Redials {
         self.latest_ns = self.latest_ns.max(now_ns + delay_ns);
         delay_ns
     }
+
+    /// Whether this many further refusals would take no time.
+    pub(super) fn are_free(&self, count: u64) -> bool {
+        Ramp::REDIAL.duration_ns(self.count + count) == 0
+    }
 }
 
 /// A pause of this length makes up for one refusal.

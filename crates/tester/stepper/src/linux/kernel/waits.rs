@@ -63,11 +63,12 @@ impl Kernel {
         if self.net.take_news() {
             self.tasks.values_mut().filter_map(Task::wait).for_each(Wait::check_sockets);
         }
-        let (mut is_set_awaited, mut is_any_parked) = (false, false);
+        let (mut is_set_awaited, mut is_change_awaited, mut is_any_parked) = (false, false, false);
         for (&slot, task) in &self.tasks {
             self.shared.slot(slot).due_ns.set(match &task.state {
                 State::Waiting(wait) if wait.is_woken => 0,
                 State::Waiting(wait) => {
+                    is_change_awaited |= matches!(wait.until, Until::Change(_) | Until::Lock(_));
                     is_set_awaited |= wait.interests().iter().any(|it| matches!(it.file, File::Epoll(_)));
                     if self.is_over(slot, wait) { 0 } else { wait.deadline_ns.unwrap_or(NEVER) }
                 }
@@ -81,6 +82,7 @@ impl Kernel {
         }
         self.progress.is_any_parked = is_any_parked;
         self.shared.mailboxes.is_set_awaited.set(is_set_awaited);
+        self.shared.mailboxes.is_change_awaited.set(is_change_awaited);
         self.shared.has_signals.set(self.signals.may_be_pending());
         let may_skip =
             self.is_server && self.storage.activity.disk_use.is_none() && !self.observers.freeze_time();

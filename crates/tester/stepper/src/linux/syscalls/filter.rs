@@ -25,14 +25,17 @@ pub(crate) fn program(program: &Program) -> Vec<sock_filter> {
     } else {
         allowed.extend(table::all().filter(|(_, row)| row.has(Flag::ContainerOnly)).map(|(call, _)| call));
     }
-    let mut rules =
-        vec![(SYS_fcntl, Rule::StopIfAny(1, &commands)), (SYS_prctl, Rule::StopIfAny(0, &options))];
-    rules.push((SYS_ioctl, Rule::StopIfAny(1, &requests)));
+    let mut rules = Vec::new();
     if cfg!(target_arch = "x86_64") && program.patches_calls {
-        rules.extend(
-            GUEST_CALLS.map(|call| (call, Rule::StopUnlessFrom((CODE + entry::OWN_CALL + 2) as u32))),
-        );
+        let own_call = (CODE + entry::OWN_CALL + 2) as u32;
+        rules.extend(GUEST_CALLS.map(|call| (call, Rule::StopUnlessFrom(own_call))));
+        // This creates a placeholder. It reaches nothing, because every call that takes an address stops.
+        rules.push((SYS_socket, Rule::AllowFromWith(own_call, 0, AF_UNIX)));
+        // The stepper passes this command for every file of the kernel.
+        rules.push((SYS_fcntl, Rule::AllowFromWith(own_call, 1, F_SETFL)));
     }
+    rules.extend([(SYS_fcntl, Rule::StopIfAny(1, &commands)), (SYS_prctl, Rule::StopIfAny(0, &options))]);
+    rules.push((SYS_ioctl, Rule::StopIfAny(1, &requests)));
     allowed.extend([SYS_mremap, SYS_brk]);
     let executable = if *arch::SHOWS_HARDWARE_RANDOM { PROT_EXEC } else { 0 };
     rules.push((SYS_mmap, Rule::StopWith([(2, executable), (3, MAP_SHARED)])));

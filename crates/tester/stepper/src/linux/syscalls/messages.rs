@@ -14,6 +14,7 @@ use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
 use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::interfaces;
+use crate::linux::kernel::network_stack::Target;
 use crate::linux::kernel::open_files::Socket;
 use crate::linux::kernel::signals::{Info, RESTART};
 use crate::linux::kernel::threads::{Until, Wake};
@@ -211,7 +212,10 @@ impl Syscall<'_> {
         let mut dispatch = self.dispatch_of(socket, to, &controls)?;
         dispatch.has_more |= transfer.has_flag(libc::MSG_MORE);
         let count = socket.network().send_datagram(socket.id, bytes, dispatch)?;
-        self.kernel.net.add_destination(socket.id, given.as_ref().map_or(&[], |given| &given.0), to);
+        if let Some(mailbox) = socket.mailbox() {
+            let given = given.map(|it| it.0).unwrap_or_default();
+            self.kernel.net.add_destination(mailbox, &given, Target::Receiver(socket.id, to));
+        }
         Ok(count)
     }
 

@@ -6,7 +6,6 @@
 mod ignored;
 
 use std::cell::RefCell;
-use std::time::Duration;
 
 use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET, c_int};
 use ovid_sorted::SortedSet;
@@ -136,24 +135,15 @@ impl Syscall<'_> {
             socket.options.borrow_mut().retain(|&other, _| !is_timestamp(other));
         }
         socket.options.borrow_mut().insert(key, value.to_vec());
+        if let Some(setting) = Socket::setting_of(key, first) {
+            socket.network().set(socket.id, setting);
+            return Ok(Action::Return(0));
+        }
         let setting = match key {
-            (SOL_SOCKET, libc::SO_REUSEADDR) => Setting::ReuseAddress(first != 0),
-            (SOL_SOCKET, libc::SO_REUSEPORT) => Setting::ReusePort(first != 0),
             (SOL_SOCKET, libc::SO_LINGER) => Setting::LingerSeconds(socket.linger_seconds()),
             (SOL_SOCKET, libc::SO_SNDBUF) => Setting::SendBuffer(buffer_bytes(first)),
             (SOL_SOCKET, libc::SO_RCVBUF) => Setting::ReceiveBuffer(buffer_bytes(first)),
             (SOL_SOCKET, libc::SO_RCVLOWAT) => Setting::ReceiveLowWater(first as usize),
-            (SOL_SOCKET, libc::SO_KEEPALIVE) => Setting::KeepAlive(first != 0),
-            (IPPROTO_TCP, libc::TCP_KEEPIDLE) => Setting::KeepAliveIdle(Duration::from_secs(first.into())),
-            (IPPROTO_TCP, libc::TCP_KEEPINTVL) => {
-                Setting::KeepAliveInterval(Duration::from_secs(first.into()))
-            }
-            (IPPROTO_TCP, libc::TCP_KEEPCNT) => Setting::KeepAliveProbes(first),
-            (IPPROTO_TCP, libc::TCP_USER_TIMEOUT) => {
-                Setting::UserTimeout((first > 0).then(|| Duration::from_millis(first.into())))
-            }
-            (IPPROTO_TCP, libc::TCP_SYNCNT) => Setting::SynRetries(first),
-            (IPPROTO_IPV6, libc::IPV6_V6ONLY) => Setting::V6Only(first != 0),
             (libc::SOL_UDP, UDP_CORK) if first == 0 => Setting::Uncork,
             (IPPROTO_IP, libc::IP_RECVERR) | (IPPROTO_IPV6, libc::IPV6_RECVERR)
                 if value.iter().all(|&it| it == 0) =>

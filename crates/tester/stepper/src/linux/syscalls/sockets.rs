@@ -1,7 +1,7 @@
 //! The calls that create, connect and describe a server's sockets. TCP and UDP belong to the [`Network`], and
 //! Unix sockets are [`channels`](super::channels).
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 
 use libc::{AF_INET, AF_INET6, AF_NETLINK, AF_UNIX, POLLIN, POLLOUT, c_int};
@@ -14,11 +14,13 @@ use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
 use crate::linux::kernel::interfaces::Interface;
+use crate::linux::kernel::network_stack::Target;
 use crate::linux::kernel::open_files::{File, Socket, netlink_address};
 use crate::linux::kernel::threads::{Interest, Until};
 use crate::net::{Protocol, State, Status};
 use crate::shared::Phase;
 use crate::shared::clock::TICK_NS;
+use crate::shared::mailboxes::new_socket;
 
 /// A call on a socket that transfers no data, creates no descriptor, and concerns no option.
 #[derive(Clone, Copy)]
@@ -56,11 +58,7 @@ impl Syscall<'_> {
             (AF_INET | AF_INET6 | AF_NETLINK, ..) => return Err(Errno(libc::EPROTONOSUPPORT)),
             _ => return Err(Errno(libc::EAFNOSUPPORT)),
         };
-        let stack = Rc::clone(&self.kernel.net);
-        let id = stack.network().open(protocol, family == AF_INET6)?;
-        let is_blocking = Cell::new(kind & libc::SOCK_NONBLOCK == 0);
-        let options = RefCell::default();
-        let socket = Socket { id, stack, family, protocol, is_blocking, options };
+        let socket = Socket::open(&self.kernel.net, family, protocol, kind)?;
         let Some(number) = self.open_placeholder(kind) else { return Ok(Action::Resume) };
         self.kernel.descriptors.set(self.call.process, number, Some(File::Socket(Rc::new(socket))));
         Ok(Action::Resume)
@@ -115,9 +113,11 @@ impl Syscall<'_> {
         let action = self.connect(Rc::clone(socket));
         let is_refused = matches!(action, Ok(Action::Wait(_)) | Err(Errno::INPROGRESS))
             && socket.status().state == State::Closed;
+        let Some(closed) = address.to_inet().filter(|_| is_refused) else { return action };
+        let kind = if socket.family == AF_INET { new_socket::V4 } else { new_socket::V6 };
+        self.kernel.net.add_destination(kind, &address.0, Target::ClosedPort(closed));
         let now_ns = self.kernel.shared.clock.now();
-        let delay_ns =
-            address.to_inet().filter(|_| is_refused).map_or(0, |it| self.kernel.redials.refuse(it, now_ns));
+        let delay_ns = self.kernel.redials.refuse(closed, now_ns);
         if delay_ns == 0 {
             return action;
         }

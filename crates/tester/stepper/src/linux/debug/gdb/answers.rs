@@ -196,7 +196,19 @@ impl Network for Rc<Tape> {
         false
     }
 
+    fn refuses_at_once(&self, _: SocketAddr) -> bool {
+        false
+    }
+
     fn routes_version(&self) -> u64 {
+        0
+    }
+
+    fn closes_unnoticed(&self, _: SocketId) -> bool {
+        false
+    }
+
+    fn spare_sockets(&self) -> usize {
         0
     }
 

@@ -16,6 +16,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod costs;
+mod dispositions;
 pub(crate) mod epolls;
 pub(crate) mod idling;
 pub(crate) mod lent_files;
@@ -28,6 +29,7 @@ use core::cell::Cell;
 use core::sync::atomic::AtomicU64;
 
 use self::clock::Clock;
+use self::dispositions::Dispositions;
 use self::epolls::Epolls;
 use self::lent_files::LentFiles;
 use self::mailboxes::Mailboxes;
@@ -69,6 +71,7 @@ pub(crate) struct Shared {
     pub(crate) alive: Cell<usize>,
     pub(crate) slots_used: Cell<usize>,
     pub(crate) lent_files: LentFiles,
+    pub(crate) dispositions: Dispositions,
     pub(crate) mailboxes: Mailboxes,
     pub(crate) epolls: Epolls,
     /// For [`entry::SWITCH_VECTORS`]: the address of the next context, and the thread's rax, rcx, rdx and rip.

@@ -246,11 +246,11 @@ fn next_thread() -> Option<usize> {
     None
 }
 
-/// A shared futex can have waiters in other processes, and a new mask can let a signal through.
+/// A shared futex can have waiters in other processes, and a new mask or action can affect a pending signal.
 fn is_quick(call: i64, arguments: [u64; 6]) -> bool {
     quick::is_quick(call, arguments)
         && (call != number::FUTEX || arguments[1] & quick::PRIVATE != 0)
-        && (call != number::RT_SIGPROCMASK || !shared().has_signals.get())
+        && (!matches!(call, number::RT_SIGPROCMASK | number::RT_SIGACTION) || !shared().has_signals.get())
 }
 
 fn call_of(context: &Context) -> (i64, [u64; 6]) {

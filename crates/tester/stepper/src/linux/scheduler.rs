@@ -90,6 +90,7 @@ impl Stepper {
         self.kernel.shared.is_admitted.set(false);
         self.kernel.lend_sockets();
         self.kernel.lend_files();
+        self.kernel.lend_handlers();
         // The stepper must see every turn and every call of a thread that spins.
         let is_exceptional = self.kernel.streams.is_full() || self.is_signalled(self.kernel.current, None);
         if is_exceptional

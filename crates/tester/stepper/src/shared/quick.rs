@@ -1,5 +1,5 @@
-//! The calls that need nothing but the scheduler's state: futexes, sleeps, clocks, ids and signal masks. The
-//! kernel never sees them.
+//! The calls that need nothing but the scheduler's state: futexes, sleeps, clocks, ids, and the masks and
+//! actions of signals. The kernel never sees them.
 
 use super::clock::{Layout, MONOTONIC, REALTIME, TICK_NS};
 use super::costs::Price;
@@ -52,7 +52,7 @@ pub(crate) fn sets_mode(call: i64, [_, command, ..]: [u64; 6]) -> bool {
 
 /// Whether no other thread can tell that one of these calls has happened.
 pub(crate) fn is_unobservable(call: i64) -> bool {
-    matches!(call, number::GETPID | number::GETTID | number::RT_SIGPROCMASK)
+    matches!(call, number::GETPID | number::GETTID | number::RT_SIGPROCMASK | number::RT_SIGACTION)
 }
 
 impl Futex {
@@ -87,6 +87,7 @@ impl Shared {
                 match call {
                     number::GETPID => Ok(Some(self.thread().process.get().into())),
                     number::GETTID => Ok(Some(self.thread().id.get().into())),
+                    number::RT_SIGACTION => self.dispositions.swap(arguments, memory),
                     _ => self.change_mask(arguments, memory),
                 }
             }
@@ -225,6 +226,7 @@ pub(crate) mod number {
     pub(crate) const FSTAT: i64 = [5, 80][ARCH];
     pub(crate) const LSTAT: i64 = [6, -12][ARCH];
     pub(crate) const POLL: i64 = [7, -2][ARCH];
+    pub(crate) const RT_SIGACTION: i64 = [13, 134][ARCH];
     pub(crate) const RT_SIGPROCMASK: i64 = [14, 135][ARCH];
     pub(crate) const IOCTL: i64 = [16, 29][ARCH];
     pub(crate) const PREAD64: i64 = [17, 67][ARCH];

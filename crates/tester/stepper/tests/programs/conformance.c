@@ -496,6 +496,40 @@ static void the_wrong_end_of_a_pipe_fails_at_once(void) {
     SHOW(read(ends[1], &(char){0}, 1));
 }
 
+// The loop has the guest take the calls that follow it.
+static void actions_can_be_swapped_in_bulk(void) {
+    struct { void (*handler)(int); unsigned long flags, restorer, mask; } raw = {SIG_IGN, SA_RESTART, 0, -1}, old;
+    struct sigaction seen;
+    sigset_t pending;
+    for (int round = 0; round < 2; round++) {
+        for (int number = 1; number < 32; number++) signal(number, round ? SIG_DFL : note_signal);
+        for (int number = 0; number < 16; number++) syscall(SYS_rt_sigaction, SIGUSR2, NULL, &old, 8);
+    }
+    SHOW(syscall(SYS_rt_sigaction, 65, NULL, &old, 8));
+    SHOW(syscall(SYS_rt_sigaction, SIGKILL, &raw, NULL, 8));
+    SHOW(syscall(SYS_rt_sigaction, SIGUSR2, &raw, NULL, 4));
+    SHOW(syscall(SYS_rt_sigaction, SIGUSR2, 8L, NULL, 8));
+    SHOW(syscall(SYS_rt_sigaction, SIGUSR2, &raw, 8L, 8));
+    SHOW((syscall(SYS_rt_sigaction, SIGUSR2, NULL, &old, 8), old.mask));
+    SHOW(raise(SIGUSR2));
+
+    sigaction(SIGUSR1, &(struct sigaction){.sa_handler = note_signal, .sa_flags = SA_RESETHAND}, NULL);
+    if (fork() == 0) {
+        SHOW(signal(SIGUSR1, SIG_IGN) == note_signal);
+        _exit(0);
+    }
+    wait(NULL);
+    SHOW((sigaction(SIGUSR1, NULL, &seen), seen.sa_handler == note_signal));
+    SHOW((raise(SIGUSR1), handled));
+    SHOW((sigaction(SIGUSR1, NULL, &seen), seen.sa_handler == SIG_DFL));
+
+    block(SIG_BLOCK, SIGUSR1);
+    raise(SIGUSR1);
+    signal(SIGUSR1, SIG_IGN);
+    signal(SIGUSR1, note_signal);
+    SHOW((sigpending(&pending), sigismember(&pending, SIGUSR1)));
+}
+
 #define CHECK(name) check(#name, name)
 
 static void check(const char *name, void (*body)(void)) {
@@ -528,6 +562,7 @@ int main(void) {
     CHECK(reading_the_calendar_is_cheap);
     CHECK(a_file_keeps_its_inode_and_gets_the_time_of_its_last_write);
     CHECK(each_thread_has_its_own_signals_and_name);
+    CHECK(actions_can_be_swapped_in_bulk);
     CHECK(switches_and_handlers_keep_the_registers);
     CHECK(faults_are_handled_on_the_alternate_stack);
     CHECK(a_process_ends_with_its_last_thread_or_a_signal);

@@ -227,6 +227,7 @@ impl Kernel {
                 // death.
                 self.settle_transfers(tracee);
                 self.settle_files(tracee);
+                self.signals.take_back(&self.shared);
             }
             if !libc::WIFSTOPPED(status) {
                 self.died(other, status);

@@ -27,6 +27,11 @@ impl Kernel {
         }
     }
 
+    /// Lets the guest answer `rt_sigaction` for the running thread.
+    pub(crate) fn lend_handlers(&mut self) {
+        self.signals.lend(self.task().process, &self.shared);
+    }
+
     /// Handles a stop for one of the kernel's signals. Returns it if an instruction has caused it.
     pub(crate) fn take_kernel_signal(&mut self, tracee: Tracee) -> Option<Info> {
         let mut info = Info(*tracee.signal_info()?.first_chunk()?);

@@ -1,5 +1,6 @@
 //! The handlers and the pending signals of a host. The kernel knows only one thread per process, so it cannot
-//! keep them. The masks are in the shared memory, where the guest can change them.
+//! keep them. The masks are in the shared memory, where the guest can change them. So is a copy of the
+//! running process's handlers.
 //!
 //! **Invariants.** Every thread belongs to a known process. No signal is pending unless `may_be_pending` is
 //! set, which keeps the usual case cheap.
@@ -9,6 +10,8 @@ use ovid_sorted::SortedMap;
 
 use super::ids::INIT;
 use crate::errno::Errno;
+use crate::shared::Shared;
+use crate::shared::quick::UNBLOCKABLE;
 
 #[derive(Clone, Default)]
 pub(crate) struct Signals {
@@ -16,6 +19,8 @@ pub(crate) struct Signals {
     processes: SortedMap<i32, OfProcess>,
     threads: SortedMap<usize, OfThread>,
     may_be_pending: bool,
+    /// The process whose present handlers are in the shared memory.
+    lent: Option<i32>,
     /// The blocked signals of a wait that a signal has just ended, if the call has replaced them.
     temporary_mask: Option<u64>,
     /// Whether the program has asked the kernel for SIGIO, which can follow any call.
@@ -155,6 +160,7 @@ impl Signals {
     pub(super) fn remove_process(&mut self, id: i32) {
         assert!(self.threads.values().all(|thread| thread.process != id), "process {id} still has threads");
         self.processes.remove(&id);
+        self.lent = None;
     }
 
     pub(crate) fn add_thread(&mut self, slot: usize, process: i32) {
@@ -173,7 +179,7 @@ impl Signals {
 
     /// Ignoring a signal discards its pending instances, even blocked ones.
     pub(crate) fn set_handler(&mut self, process: i32, signal: c_int, handler: Handler) {
-        self.process_mut(process).handlers[signal as usize - 1] = handler;
+        self.handlers_mut(process)[signal as usize - 1] = handler;
         if handler.ignores(signal) {
             self.process_mut(process).queue.discard(signal);
             for thread in self.threads.values_mut().filter(|thread| thread.process == process) {
@@ -182,14 +188,34 @@ impl Signals {
         }
     }
 
+    /// Copies a process's handlers to the shared memory, unless they are there.
+    pub(super) fn lend(&mut self, process: i32, shared: &Shared) {
+        if self.lent.replace(process) != Some(process) {
+            for (action, it) in shared.dispositions.actions.iter().zip(&*self.processes[&process].handlers) {
+                action.set([it.address, it.flags, it.restorer, it.mask]);
+            }
+        }
+    }
+
+    /// Applies the changes to the handlers in the shared memory.
+    pub(crate) fn take_back(&mut self, shared: &Shared) {
+        let changed = shared.dispositions.changed.replace(0) & !UNBLOCKABLE;
+        let Some(process) = self.lent.filter(|_| changed != 0) else { return };
+        for signal in (1..=64).filter(|&signal| changed & bit(signal) != 0) {
+            let [address, flags, restorer, mask] = shared.dispositions.actions[signal as usize - 1].get();
+            self.set_handler(process, signal, Handler { address, flags, restorer, mask });
+        }
+        self.lent = Some(process);
+    }
+
     /// `SA_RESETHAND` keeps the flags and the mask.
     pub(crate) fn reset_handler(&mut self, process: i32, signal: c_int) {
-        self.process_mut(process).handlers[signal as usize - 1].address = 0;
+        self.handlers_mut(process)[signal as usize - 1].address = 0;
     }
 
     /// Ignored signals stay ignored after `execve`, and pending ones stay pending.
     pub(crate) fn executed(&mut self, process: i32) {
-        for handler in self.process_mut(process).handlers.iter_mut().filter(|it| it.is_set()) {
+        for handler in self.handlers_mut(process).iter_mut().filter(|it| it.is_set()) {
             *handler = Handler::default();
         }
     }
@@ -324,6 +350,11 @@ impl Signals {
         let highest = (u64::BITS - set.leading_zeros()) as c_int;
         let signals = (1..=highest).filter(move |&signal| set & bit(signal) != 0);
         signals.map(move |signal| (signal, self.handler(self.threads[&slot].process, signal)))
+    }
+
+    fn handlers_mut(&mut self, process: i32) -> &mut [Handler; 64] {
+        self.lent = None;
+        &mut self.process_mut(process).handlers
     }
 
     fn process_mut(&mut self, id: i32) -> &mut OfProcess {

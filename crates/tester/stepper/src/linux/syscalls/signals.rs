@@ -6,7 +6,7 @@ use super::{Action, Call, Syscall};
 use crate::host::call;
 use crate::host::tracee::Errno;
 use crate::linux::kernel::arch;
-use crate::linux::kernel::signals::{Handler, Info, Stack};
+use crate::linux::kernel::signals::{Info, Stack};
 use crate::linux::kernel::threads::{Until, Wait};
 use crate::shared::Phase;
 use crate::shared::clock::{Layout, TICK_NS};
@@ -98,30 +98,11 @@ impl Syscall<'_> {
                 && target.relations().session == self.kernel.process().relations().session
     }
 
-    pub(super) fn set_handler(
-        &mut self,
-        signal: i32,
-        new: u64,
-        old: u64,
-        size: u64,
-    ) -> Result<Action, Errno> {
-        self.kernel.shared.charge_file_call();
-        let id = self.kernel.task().process;
-        if !(1..=64).contains(&signal)
-            || size != 8
-            || new != 0 && matches!(signal, libc::SIGKILL | libc::SIGSTOP)
-        {
-            return Err(Errno::INVAL);
-        }
-        let before = self.kernel.signals.handler(self.kernel.task().process, signal);
-        if new != 0 {
-            let [address, flags, restorer, mask] = self.call.tracee.read_words(new)?;
-            let handler =
-                Handler { address, flags: flags & KNOWN_FLAGS, restorer, mask: mask & !UNBLOCKABLE };
-            self.kernel.signals.set_handler(id, signal, handler);
-        }
-        self.call.tracee.write_words(old, &[before.address, before.flags, before.restorer, before.mask])?;
-        Ok(Action::Return(0))
+    pub(super) fn set_handler(&mut self) -> Result<Action, Errno> {
+        self.kernel.lend_handlers();
+        let action = self.answer_quickly();
+        self.kernel.signals.take_back(&self.kernel.shared);
+        action
     }
 
     pub(super) fn set_signal_stack(&mut self, new: u64, old: u64) -> Result<Action, Errno> {
@@ -193,6 +174,3 @@ impl Syscall<'_> {
             .map(|()| Action::Return(info.signal().into()))
     }
 }
-
-/// Linux clears the flags of `sigaction` that it does not know.
-const KNOWN_FLAGS: u64 = 0xdc00_0807;

@@ -239,7 +239,7 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
     pause                34   _ ""       Handled(pause());
     rt_sigsuspend       130 133 "pz"     Handled(pause_with_mask(mask));
     rt_sigtimedwait     128 137 "pptz"   Handled(wait_for_signal());
-    rt_sigaction         13 134 "ippz"   Handled(set_handler(signal, new, old, size)) Bookkeeping;
+    rt_sigaction         13 134 "ippz"   Handled(set_handler()) Bookkeeping Quick;
     sigaltstack         131 132 "pp"     Handled(set_signal_stack(new, old)) Bookkeeping;
     rt_sigpending       127 136 "pz"     Handled(list_pending_signals(address));
     rt_sigreturn         15 139 ""       Handled(leave_handler()) Bookkeeping;

@@ -60,7 +60,13 @@ impl Kernel {
         let address = self.add_stub(tracee, end, |address| sites::redirection(replaced, end, address).1)?;
         let (jump, _) = sites::redirection(replaced, end, address);
         tracee.patch(start, &jump).ok()?;
-        self.process_of(tracee).ok()?.patches.push((start, [replaced[..jump.len()].to_vec(), jump]));
+        let patch = (start, [replaced[..jump.len()].to_vec(), jump]);
+        // The child of a `vfork` patches its parent's memory, where the patch outlasts it.
+        let owner = self.shared.slot(self.current).memory.get();
+        if let Some(owner) = self.processes.get_mut(owner).filter(|it| it.tracee != tracee) {
+            owner.patches.push(patch.clone());
+        }
+        self.process_of(tracee).ok()?.patches.push(patch);
         Some(())
     }
 

@@ -289,8 +289,9 @@ fn the_busiest_thread_is_named_with_its_stack() {
         return;
     };
     let mut engine = subject.start("", 1, 0, true);
-    while engine.now() < Time::ZERO + Duration::from_millis(300) {
-        engine.advance(Time::ZERO + Duration::from_millis(300));
+    // The poller must outweigh the start of the main thread, even if the machine is busy meanwhile.
+    while engine.now() < Time::ZERO + Duration::from_secs(10) {
+        engine.advance(Time::ZERO + Duration::from_secs(10));
         while engine.take_event().is_some() {}
     }
     let text = engine.describe_busiest(|host| format!("n{host}")).join("\n");

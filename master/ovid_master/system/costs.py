@@ -1,4 +1,4 @@
-"""The table that `--costs` prints, in the format of crates/tester/stepper/src/work.rs."""
+"""The table that `--costs` prints, in the format of crates/tester/stepper/src/costs.rs."""
 
 from __future__ import annotations
 

@@ -29,6 +29,7 @@ mod capabilities;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod channels;
 mod command;
+mod costs;
 mod coverage;
 mod debug_port;
 pub mod debuggers;
@@ -83,6 +84,7 @@ use std::time::Duration;
 
 pub use self::backtrace::{Backtrace, BusyThread, Dumps, Frame, ProcessStacks, Runtime, StackScope};
 pub use self::command::Command;
+pub use self::costs::Costs;
 pub use self::coverage::{Coverage, CoveredLine};
 pub use self::debug_port::DebugPort;
 pub use self::file_attributes::FileAttributes;
@@ -97,7 +99,7 @@ pub use self::linux::{Gdb, Keyboard, Stepper, allow_children, coarse_now, pin_th
 pub use self::session::without_session;
 pub use self::strategy::Strategy;
 pub use self::user_limits::UserLimits;
-pub use self::work::{Costs, Work};
+pub use self::work::Work;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
 /// `stall_limit`, `cancel`, `patches_calls`, `logs_calls` and `reports_missing_calls` are equal.

@@ -4,17 +4,11 @@
 //! its stops are counted apart, and the tracer's calls at those stops are left out.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The work between two moments: counts by group and name.
-#[derive(Clone, Debug, Default)]
-pub struct Costs(BTreeMap<(Group, String), u64>);
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Group {
+pub(crate) enum Group {
     Time,
     Runs,
     Stops,
@@ -30,7 +24,7 @@ macro_rules! kinds {
             $(#[doc = $name] $kind,)*
         }
 
-        const KINDS: &[(Group, &str)] = &[$((Group::$group, $name),)*];
+        pub(crate) const KINDS: &[(Group, &str)] = &[$((Group::$group, $name),)*];
     };
 }
 
@@ -75,7 +69,6 @@ impl Work {
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 pub(crate) mod stops {
     use super::{CALLS, IS_INTERRUPTED, KINDS, Work, add};
-    use crate::host::injection::BOUNDARY;
 
     /// Counts the stop that `waitpid` has reported with `status`.
     pub(crate) fn count(status: libc::c_int) {
@@ -83,7 +76,7 @@ pub(crate) mod stops {
             _ if !libc::WIFSTOPPED(status) => Work::ProcessStop,
             (libc::PTRACE_EVENT_SECCOMP, _) => Work::CallStop,
             (1.., _) => Work::ProcessStop,
-            (_, BOUNDARY) => Work::ReturnStop,
+            (_, signal) if signal == libc::SIGTRAP | 0x80 => Work::ReturnStop,
             (_, libc::SIGSTOP) => Work::WatchdogStop,
             // After an interruption, the stepper looks for a loop with single steps and a breakpoint.
             (_, libc::SIGTRAP) if IS_INTERRUPTED.get() => Work::WatchdogStop,
@@ -108,41 +101,11 @@ pub(crate) mod stops {
     }
 }
 
-impl Costs {
-    /// All work of this process so far. The programs' CPU time is known once they have ended.
-    pub fn so_far() -> Self {
-        let threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
-        let sum = |index: usize| threads.iter().map(|counts| counts[index].load(Relaxed)).sum();
-        let kinds = KINDS.iter().map(|&(group, name)| (group, name.to_owned()));
-        let calls = (0..CALLS).map(|number| (Group::Calls, crate::linux::call_name(number)));
-        let mut costs = Self(kinds.chain(calls).zip((0..).map(sum)).collect());
-        for (name, time) in ["ovid", "programs"].into_iter().zip(crate::linux::cpu_times()) {
-            costs.0.insert((Group::Time, name.to_owned()), time.as_millis().try_into().unwrap_or(u64::MAX));
-        }
-        costs
-    }
-
-    /// The work that was done after `earlier`.
-    #[must_use]
-    pub fn since(&self, earlier: &Self) -> Self {
-        let added = |key, count: u64| count.saturating_sub(earlier.0.get(key).copied().unwrap_or(0));
-        Self(self.0.iter().map(|(key, &count)| (key.clone(), added(key, count))).collect())
-    }
-}
-
-/// `master/ovid_master/system/costs.py` reads this table.
-impl fmt::Display for Costs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Costs")?;
-        for (group, title) in TITLES {
-            let mut rows: Vec<_> =
-                self.0.iter().filter(|(key, count)| key.0 == group && **count > 0).collect();
-            rows.sort_by_key(|&(_, count)| std::cmp::Reverse(count));
-            write!(f, "\n  {title}")?;
-            rows.iter().try_for_each(|((_, name), count)| write!(f, "\n    {count:>10}  {name}"))?;
-        }
-        Ok(())
-    }
+/// The counts of all threads: one for each of the [`KINDS`], and then one for each system call.
+pub(crate) fn totals() -> Vec<u64> {
+    let threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
+    let sum = |index: usize| threads.iter().map(|counts| counts[index].load(Relaxed)).sum();
+    (0..KINDS.len() + CALLS).map(sum).collect()
 }
 
 fn add(index: usize, amount: u64) {
@@ -161,7 +124,6 @@ fn register_thread() -> Counts {
     counts
 }
 
-/// One for each kind of work, and then one for each system call.
 type Counts = Arc<[AtomicU64]>;
 
 static THREADS: Mutex<Vec<Counts>> = Mutex::new(Vec::new());
@@ -173,12 +135,4 @@ thread_local! {
 }
 
 /// More than the number of any system call.
-const CALLS: usize = 512;
-
-const TITLES: [(Group, &str); 5] = [
-    (Group::Time, "CPU milliseconds"),
-    (Group::Runs, "work"),
-    (Group::Stops, "stops, by cause"),
-    (Group::Calls, "stops at system calls, by call"),
-    (Group::Tracer, "calls of the tracer"),
-];
+pub(crate) const CALLS: usize = 512;

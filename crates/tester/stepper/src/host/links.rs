@@ -11,7 +11,6 @@ use std::rc::Rc;
 use ovid_sorted::SortedMap;
 
 use super::tracee::Errno;
-use super::view::{bytes, is_within};
 
 thread_local! {
     /// The files that exist, each with its target if it is a link.
@@ -26,14 +25,14 @@ pub(super) fn target(path: &Path) -> Result<Option<PathBuf>, Errno> {
     }
 }
 
-/// The same for a path that [`is_installed`]. Unless `keeps_links`, only their absence is remembered.
+/// The same for a path in the installed system. Unless `keeps_links`, only their absence is remembered.
 pub(super) fn installed_target(path: &[u8], keeps_links: bool) -> Result<Option<Rc<[u8]>>, Errno> {
     INSTALLED.with_borrow_mut(|known| {
         if let Some(target) = known.get(path).filter(|it| it.is_none() || keeps_links) {
             return Ok(target.clone());
         }
         let target = match fs::read_link(OsStr::from_bytes(path)).map_err(Errno::from) {
-            Ok(target) => Some(bytes(&target).into()),
+            Ok(target) => Some(target.as_os_str().as_bytes().into()),
             Err(Errno::INVAL) => None,
             Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
             Err(errno) => return Err(errno),
@@ -44,10 +43,6 @@ pub(super) fn installed_target(path: &[u8], keeps_links: bool) -> Result<Option<
         known.insert(path.to_vec(), target.clone());
         Ok(target)
     })
-}
-
-pub(super) fn is_installed(path: &[u8]) -> bool {
-    [&b"/usr"[..], b"/lib", b"/lib64", b"/bin", b"/sbin"].iter().any(|folder| is_within(path, folder))
 }
 
 const INSTALLED_MAX: usize = 10_000;

@@ -242,7 +242,7 @@ impl View {
         let is_generated = [&b"/proc"[..], b"/sys", b"/dev"].iter().any(|folder| is_within(shown, folder));
         if self.mounts[mount].0.is_writable || !self.is_native(mount) || is_generated {
             None
-        } else if links::is_installed(shown) {
+        } else if is_installed(shown) {
             Some(Lifetime::Run)
         } else {
             Some(Lifetime::Step)
@@ -432,6 +432,10 @@ pub(crate) fn bytes(path: &Path) -> &[u8] {
 
 fn path(bytes: Vec<u8>) -> PathBuf {
     OsString::from_vec(bytes).into()
+}
+
+fn is_installed(path: &[u8]) -> bool {
+    [&b"/usr"[..], b"/lib", b"/lib64", b"/bin", b"/sbin"].iter().any(|folder| is_within(path, folder))
 }
 
 pub(super) fn is_within(path: &[u8], folder: &[u8]) -> bool {

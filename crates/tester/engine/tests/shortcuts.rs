@@ -103,7 +103,7 @@ fn shortcuts_give_the_same_run() {
     let journal = start(&python, &path("patched"), |_| {}).unwrap();
     assert!(run(&journal, 1510, &periods).0 == expected, "the guest answers as the stepper does");
     let costs = Costs::so_far().since(&began);
-    for call in "recvmsg sendmsg readv socket setsockopt fcntl ioctl connect".split(' ') {
+    for call in "recvmsg sendmsg readv socket setsockopt fcntl ioctl connect getsockopt shutdown".split(' ') {
         assert!(stops_at(call, &costs) < stops_at(call, &full_costs), "the guest takes {call}");
     }
     journal.rewind(&path("second"));

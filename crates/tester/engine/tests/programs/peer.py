@@ -18,11 +18,15 @@ incoming = [listener.accept()[0] for _ in outgoing]
 # A small buffer fills up, and two descriptors share one socket.
 outgoing[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2000)
 twins = {each.fileno(): os.dup(each.fileno()) for each in incoming}
+lines = []
 
 
 def say(*words):
-    """With one system call. Unbuffered, `print` makes two for each word."""
-    sys.stdout.write(" ".join(map(str, words)) + "\n")
+    """Output stops the thread, so most lines wait. The guest then takes several calls in a row."""
+    lines.append(" ".join(map(str, words)) + "\n")
+    if rng.random() < 0.2:
+        text, lines[:] = "".join(lines), []
+        sys.stdout.write(text)
 
 
 def attempt(name, action):
@@ -30,7 +34,7 @@ def attempt(name, action):
         result = action()
     except BlockingIOError:
         result = "again"
-    except (FileExistsError, FileNotFoundError, ConnectionError) as error:
+    except OSError as error:
         result = error.strerror
     say(name, result if not isinstance(result, bytes) else (len(result), sum(result)), time.monotonic_ns())
 
@@ -158,7 +162,9 @@ def dial():
     options = [
         (socket.IPPROTO_TCP, name) for name in (socket.TCP_NODELAY, socket.TCP_KEEPIDLE, socket.TCP_KEEPCNT)
     ]
-    addresses = [("127.0.0.1", 7200)] * 4 + [(f"10.0.10.{3 - me}", port) for port in (7200, 7201)]
+    addresses = [("127.0.0.1", port) for port in (7200, 7200, 7200, 7201)] + [
+        (f"10.0.10.{3 - me}", port) for port in (7200, 7201)
+    ]
     for _ in range(200):
         (host, port), family = rng.choice(addresses), rng.choice((socket.AF_INET, socket.AF_INET6))
         with socket.socket(family, socket.SOCK_STREAM | rng.choice((0, 0, 0, socket.SOCK_NONBLOCK))) as link:
@@ -182,6 +188,10 @@ def dial():
                     "socket",
                     lambda it=link, option=option: (it.fileno(), it.getsockname(), it.getsockopt(*option)),
                 )
+            if rng.random() < 0.3:
+                attempt("linger", partial(link.getsockopt, socket.SOL_SOCKET, socket.SO_LINGER, 8))
+                attempt("shutdown", partial(link.shutdown, rng.randrange(3)))
+                attempt("dial", partial(link.connect_ex, (host, port)))
             if rng.random() < 0.1:
                 attempt("watch", partial(common.register, link))
         twin.close()
@@ -190,7 +200,7 @@ def dial():
 def serve():
     while True:
         with socket.create_server(("0.0.0.0", 7200)) as server:
-            for _ in range(12):
+            for _ in range(5):
                 with server.accept()[0] as link:
                     link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
                     for _ in range(rng.randrange(3)):
@@ -235,6 +245,7 @@ targets = [(f"10.0.10.{host}", port) for host in (1, 2) for port in (7100, 7102,
 threading.Thread(target=gossip, args=[datagrams, targets], daemon=True).start()
 mapped = [(f"::ffff:{host}", port) for host, port in targets]
 datagrams = [new_datagram_socket(port, socket.AF_INET6) for port in (7103, 7104)]
+datagrams[0].setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 0)
 datagrams[1].connect(mapped[0])
 threading.Thread(target=gossip, args=[datagrams, mapped], daemon=True).start()
 for task in (visit, dial, serve):

@@ -60,6 +60,8 @@ pub(crate) fn attempt(call: i64, arguments: [u64; 6]) -> Attempt {
             connections::set_mode(call, arguments)
         }
         number::CONNECT => connections::dial(arguments),
+        number::GETSOCKOPT => connections::show_linger(arguments),
+        number::SHUTDOWN => connections::shut_down(arguments),
         number::CLOSE => connections::close(arguments[0] as i32),
         _ => None,
     }

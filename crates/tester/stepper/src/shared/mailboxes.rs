@@ -127,6 +127,8 @@ impl Operation {
     pub(crate) const CLOSE: Self = Self(9);
     pub(crate) const SET_BLOCKING: Self = Self(10);
     pub(crate) const SET_NONBLOCKING: Self = Self(11);
+    /// The bytes are the direction, as an integer.
+    pub(crate) const REFUSED_SHUTDOWN: Self = Self(12);
 }
 
 #[repr(transparent)]

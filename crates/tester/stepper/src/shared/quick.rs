@@ -43,6 +43,7 @@ pub(crate) fn uses_mailboxes(call: i64) -> bool {
         || matches!(call, number::EPOLL_CTL | number::EPOLL_WAIT | number::EPOLL_PWAIT)
         || matches!(call, number::POLL | number::PPOLL | number::SELECT | number::PSELECT6)
         || matches!(call, number::SOCKET | number::SETSOCKOPT | number::CONNECT | number::CLOSE)
+        || matches!(call, number::GETSOCKOPT | number::SHUTDOWN)
 }
 
 /// Whether it is `F_SETFL` or `FIONBIO`, which the guest can answer for a network socket.
@@ -245,7 +246,9 @@ pub(crate) mod number {
     pub(crate) const RECVMSG: i64 = [47, 212][ARCH];
     pub(crate) const FCNTL: i64 = [72, 25][ARCH];
     pub(crate) const READLINK: i64 = [89, -14][ARCH];
+    pub(crate) const SHUTDOWN: i64 = [48, 210][ARCH];
     pub(crate) const SETSOCKOPT: i64 = [54, 208][ARCH];
+    pub(crate) const GETSOCKOPT: i64 = [55, 209][ARCH];
     pub(crate) const GETTID: i64 = [186, 178][ARCH];
     pub(crate) const FUTEX: i64 = [202, 98][ARCH];
     pub(crate) const CLOCK_GETTIME: i64 = [228, 113][ARCH];

@@ -82,6 +82,33 @@ pub(super) fn dial([file, name, length, ..]: [u64; 6]) -> Attempt {
     Some(Err(Errno::CONNREFUSED))
 }
 
+/// Java asks this before it closes a socket, even after a refusal.
+pub(super) fn show_linger([file, level, name, address, length, _]: [u64; 6]) -> Attempt {
+    let is_new = socket_of(file as i32)? >= new_socket::OTHER;
+    if !is_new
+        || (level as i32, name as i32) != LINGER
+        || address == 0
+        || length == 0
+        || load::<u32>(length, 0) != 8
+    {
+        return None;
+    }
+    shared().charge_file_call();
+    store(address, 0, 0_u64);
+    done(0)
+}
+
+/// A new socket has no connection.
+pub(super) fn shut_down([file, how, ..]: [u64; 6]) -> Attempt {
+    let (file, how) = (file as i32, how as i32);
+    socket_of(file).filter(|&socket| socket >= new_socket::OTHER && (0..=2).contains(&how))?;
+    store(outbox_room(0, size_of::<i32>())?, 0, how);
+    set_route(file, new_socket::OTHER);
+    shared().charge_file_call();
+    log(Entry { operation: Operation::REFUSED_SHUTDOWN, file, ..claim_outbox(size_of::<i32>()) });
+    Some(Err(Errno::NOTCONN))
+}
+
 pub(super) fn close(file: i32) -> Attempt {
     let socket = socket_with(file, Mailbox::CLOSABLE)?;
     // Only the stepper knows whether this is the last descriptor, which would take the watches with it.
@@ -115,6 +142,8 @@ const CLOEXEC: i32 = 0x8_0000;
 const GET_FLAGS: u64 = 3;
 const SET_FLAGS: u64 = 4;
 const ASYNC: i32 = 0x2000;
+/// `SOL_SOCKET` and `SO_LINGER`.
+const LINGER: (i32, i32) = (1, 13);
 /// Two protocols, and `IPV6_V6ONLY`.
 const TCP: i32 = 6;
 const IPV6: i32 = 41;

@@ -102,6 +102,7 @@ impl Kernel {
             Operation::SET_BLOCKING => self.repeat_mode(tracee, entry.file, true),
             Operation::SET_NONBLOCKING => self.repeat_mode(tracee, entry.file, false),
             Operation::REFUSED_DIAL => self.repeat_dial(tracee, entry),
+            Operation::REFUSED_SHUTDOWN => self.repeat_shutdown(tracee, entry),
             Operation::CLOSE => self.repeat_close(tracee, entry.file),
             _ => self.repeat_transfer(tracee, entry),
         }

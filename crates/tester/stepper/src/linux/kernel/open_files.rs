@@ -196,8 +196,8 @@ impl Socket {
         let flags = flag(self.is_blocking.get(), Mailbox::BLOCKING)
             | if is_datagram { Mailbox::DATAGRAMS } else { Mailbox::TCP }
             | flag(is_timed, Mailbox::TIMED);
-        let is_plain =
-            !is_datagram || self.family != AF_NETLINK && options.keys().all(|it| PLAIN_OPTIONS.contains(it));
+        let is_plain = !is_datagram
+            || self.family != AF_NETLINK && options.iter().all(|(&key, value)| is_plain_option(key, value));
         self.stack.mailbox_of(Source::Socket(self.id), Usage { flags, is_plain, family: self.family })
     }
 
@@ -400,9 +400,15 @@ pub(crate) fn netlink_address(port: i32) -> Address {
     Address([AF_NETLINK, port, 0].map(i32::to_ne_bytes).concat())
 }
 
-/// The options of a UDP socket that select no control message, and change nothing about a datagram that is
-/// sent. Java sets the last three on every socket.
-const PLAIN_OPTIONS: [(c_int, c_int); 11] = [
+/// Whether an option of a UDP socket selects no control message, and changes nothing about a datagram that is
+/// sent.
+fn is_plain_option(key: (c_int, c_int), value: &[u8]) -> bool {
+    let is_off = value.iter().all(|&byte| byte == 0) && key != (libc::IPPROTO_IPV6, libc::IPV6_UNICAST_HOPS);
+    is_off || PLAIN_OPTIONS.contains(&key)
+}
+
+/// These are plain with any value. Java sets the last one on every socket.
+const PLAIN_OPTIONS: [(c_int, c_int); 9] = [
     (SOL_SOCKET, libc::SO_REUSEADDR),
     (SOL_SOCKET, libc::SO_REUSEPORT),
     (SOL_SOCKET, libc::SO_BROADCAST),
@@ -411,7 +417,5 @@ const PLAIN_OPTIONS: [(c_int, c_int); 11] = [
     (SOL_SOCKET, libc::SO_SNDTIMEO),
     (SOL_SOCKET, libc::SO_RCVTIMEO),
     (libc::IPPROTO_IPV6, libc::IPV6_V6ONLY),
-    (libc::IPPROTO_IP, libc::IP_MULTICAST_ALL),
-    (libc::IPPROTO_IPV6, libc::IPV6_MULTICAST_ALL),
     (libc::IPPROTO_IPV6, libc::IPV6_MULTICAST_HOPS),
 ];

@@ -54,6 +54,12 @@ impl Kernel {
         (results == [Err(Errno::INPROGRESS), Err(Errno::CONNREFUSED)] && delay_ns == 0).then_some(())
     }
 
+    pub(super) fn repeat_shutdown(&self, tracee: Tracee, entry: Entry) -> Option<()> {
+        let ([how], socket) = (self.integers_of(entry)?, self.descriptors.socket(tracee, entry.file)?);
+        let result = socket.network().shut_down(socket.id, how != libc::SHUT_WR, how != libc::SHUT_RD);
+        (result == Err(Errno::NOTCONN)).then_some(())
+    }
+
     pub(super) fn repeat_close(&mut self, tracee: Tracee, file: RawFd) -> Option<()> {
         self.descriptors.socket(tracee, file)?;
         self.descriptors.set(tracee, file, None);

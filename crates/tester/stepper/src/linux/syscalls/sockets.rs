@@ -193,7 +193,11 @@ impl Syscall<'_> {
     pub(super) fn wait_on_socket(&mut self, socket: Rc<Socket>, events: i16, done: usize) -> Action {
         let option = if events == POLLOUT { libc::SO_SNDTIMEO } else { libc::SO_RCVTIMEO };
         let deadline_ns = self.timeout_deadline(socket.option(libc::SOL_SOCKET, option));
-        let interest = Interest { events: socket.ending_events(events), file: File::Socket(socket) };
+        // A socket that was shut down before it dialled has a hang-up throughout its handshake.
+        let is_dialling = events == POLLOUT && socket.status().state == State::SynSent;
+        let ignored = if is_dialling { libc::POLLHUP } else { 0 };
+        let interest =
+            Interest { events: socket.ending_events(events) & !ignored, file: File::Socket(socket) };
         self.call.wait(Until::Socket { interest, done, unread_min: 0 }, deadline_ns)
     }
 

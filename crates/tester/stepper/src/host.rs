@@ -300,6 +300,6 @@ const SLOTS: u64 = 256;
 const SLOT_BYTES: u64 = 64 << 10;
 /// Far from other mappings, so that the scratch memory does not move them, and below the sanitizers'
 /// shadow memory.
-const SCRATCH_HINT: u64 = 0x7800_0000;
+pub(crate) const SCRATCH_HINT: u64 = 0x7800_0000;
 /// The first word of the scratch memory.
 const SCRATCH_MARK: u64 = u64::from_le_bytes(*b"ovidhost");

@@ -49,8 +49,11 @@ fn answer(call: i64, arguments @ [first, second, third, fourth, ..]: [u64; 6]) -
     match call {
         number::READ | number::PREAD64 => Some(own_call(call, [first, second, third, fourth])),
         number::CLOSE => {
-            let count = files.closed_count.replace(files.closed_count.get() + 1);
+            let count = files.closed_count.get();
             files.closed[count % CLOSED_MAX].set(first as u32);
+            // The watchdog can stop the process here. The stepper then sees some entries twice, but misses none.
+            compiler_fence(Ordering::SeqCst);
+            files.closed_count.set(count + 1);
             Some(own_call(call, [first, 0, 0, 0]))
         }
         number::FSTAT => store(second, &shown_status(first)?),

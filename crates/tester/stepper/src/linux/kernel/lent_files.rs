@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::Kernel;
+use super::table::{self, Flag};
 use super::threads::{State, Until};
 use crate::files::{Changed, Ino};
 use crate::host::call::Call;
@@ -53,7 +54,16 @@ impl Kernel {
 
     /// Tells the guest what the kernel is about to find on the machine for a call.
     pub(crate) fn lend_from_machine(&mut self, call: &Call, target: &Target) {
-        let Some((lookup, lifetime)) = self.lookup(call, target) else { return };
+        let Some((lookup, lifetime)) = self.lookup(call, target) else {
+            // The guest must not take the new descriptor for that of a hard link in an image.
+            if table::row(call.number()).has(Flag::Opening)
+                && let Some(status) = real_status(&target.file.real, true).filter(Status::is_file)
+                && self.storage.files.table().inode_of(&target.file.real).is_none()
+            {
+                self.assign_role(status.identity().real_inode(), Role::Machine);
+            }
+            return;
+        };
         let (files, Target { name, file }) = (&self.shared.lent_files, target);
         let status = match Key::of_path(name.iter().copied(), lookup.follows) {
             Some(key) => files.status(&key).or_else(|| {

@@ -154,9 +154,10 @@ impl Syscall<'_> {
     }
 
     /// The kernel's list, without the inodes and real paths of the files that each run creates anew. The
-    /// stubs of patched sites are left out, because patching must not change a run.
+    /// stubs of patched sites and the scratch memory are left out, because a run must not depend on them.
     fn memory_map(&mut self, tracee: Tracee) -> String {
-        maps::disguised(tracee.0, arch::is_in_stub, |mapping| {
+        let is_hidden = |start| arch::is_in_stub(start) || start == crate::host::SCRATCH_HINT;
+        maps::disguised(tracee.0, is_hidden, |mapping| {
             let own = self.kernel.storage.files.table().inode_of(&mapping.path);
             let (device, inode) = match own {
                 Some(inode) => (Some(self.kernel.storage.files.table().device(inode)), inode.0),

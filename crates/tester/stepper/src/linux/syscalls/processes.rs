@@ -303,6 +303,8 @@ impl Syscall<'_> {
                 }
             }
             libc::PR_GET_DUMPABLE => return Ok(Action::Return(self.kernel.process().is_dumpable.into())),
+            // The counter stays emulated, which looks like being enabled.
+            libc::PR_SET_TSC if value == libc::PR_TSC_ENABLE as u64 => {}
             libc::PR_SET_PDEATHSIG if value > 64 => return Err(Errno::INVAL),
             libc::PR_SET_PDEATHSIG => self.kernel.process_mut().orphan_signal = value as c_int,
             libc::PR_GET_PDEATHSIG => store(self.kernel.process().orphan_signal)?,

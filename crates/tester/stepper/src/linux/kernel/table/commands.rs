@@ -27,9 +27,10 @@ pub(crate) const REQUESTS: [c_int; 14] = [
     FIOGETOWN,
     SIOCGPGRP,
 ];
-/// The options of `prctl` that concern a thread or the tree of processes, or that would hide calls or files
-/// from the stepper.
-pub(crate) const OPTIONS: [c_int; 10] = [
+/// The options of `prctl` that concern a thread or the tree of processes, or that would hide calls, files or
+/// readings of the CPU's counter from the stepper.
+pub(crate) const OPTIONS: [c_int; 11] = [
+    libc::PR_SET_TSC,
     libc::PR_SET_DUMPABLE,
     libc::PR_GET_DUMPABLE,
     libc::PR_SET_SECCOMP,

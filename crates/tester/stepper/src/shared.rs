@@ -53,6 +53,8 @@ pub(crate) struct Shared {
     priorities_end_ns: Cell<u64>,
     /// Whether the call at the next stop has already passed [`Self::admit`] in the guest.
     pub(crate) is_admitted: Flag,
+    /// While the guest attempts a call on sockets: the [`Self::charges`] before that. Otherwise 0.
+    pub(crate) charges_before_attempt: Cell<u64>,
     /// The slot of the running thread.
     pub(crate) current: Cell<usize>,
     /// A slot that the guest has chosen and cannot run. Otherwise it is out of range.

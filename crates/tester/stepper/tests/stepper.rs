@@ -437,6 +437,21 @@ fn a_program_that_tampers_with_the_shared_memory_stays_in_its_host() {
 }
 
 #[test]
+fn a_call_with_a_bad_pointer_takes_the_same_time_in_the_guest() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("program");
+    require!(tool(Command::new("cc").args(["-w", "-o"]).arg(&path).arg(source("bad_pointers.c"))));
+    let [patched, unpatched] = [true, false].map(|patches_calls| {
+        let mut program = Program::new(&path, folder.path(), 1);
+        program.patches_calls = patches_calls;
+        finish(&program).unwrap()
+    });
+    assert_eq!(patched.code, Some(0), "{}", patched.text(Stream::Error));
+    assert_eq!(patched.text(Stream::Out), unpatched.text(Stream::Out));
+}
+
+#[test]
 fn the_guest_uses_files_as_the_stepper_does() {
     require!(available());
     let folder = tempfile::tempdir().unwrap();

@@ -4,6 +4,7 @@
 
 use core::arch::{asm, naked_asm};
 use core::mem::offset_of;
+use core::sync::atomic::{Ordering, compiler_fence};
 
 use crate::errno::Errno;
 use crate::shared::quick::{self, Memory, number};
@@ -197,7 +198,7 @@ fn continue_call(context: &Context, base: u64) {
     let ((call, arguments), after) = (call_of(context), context.registers[RIP].get());
     let answer = if is_quick(call, arguments) {
         shared().answer(call, arguments, &Own)
-    } else if let Some(answer) = sockets::attempt(call, arguments) {
+    } else if let Some(answer) = attempt_on_sockets(call, arguments) {
         answer
     } else {
         shared().is_admitted.set(true);
@@ -209,7 +210,17 @@ fn continue_call(context: &Context, base: u64) {
     }
 }
 
-/// The same for a call on a lent file, at which no turn ends.
+/// If an access faults before the call is charged, the stepper handles the call from its beginning.
+fn attempt_on_sockets(call: i64, arguments: [u64; 6]) -> Option<quick::Answer> {
+    shared().charges_before_attempt.set(shared().charges());
+    compiler_fence(Ordering::SeqCst);
+    let answer = sockets::attempt(call, arguments);
+    compiler_fence(Ordering::SeqCst);
+    shared().charges_before_attempt.set(0);
+    answer
+}
+
+/// Like [`continue_call`], for a call on a lent file, at which no turn ends.
 fn continue_on_file(context: &Context, base: u64) -> ! {
     let ((call, arguments), after) = (call_of(context), context.registers[RIP].get());
     shared().count_call();

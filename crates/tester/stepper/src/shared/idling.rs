@@ -72,6 +72,11 @@ impl Shared {
         }
     }
 
+    /// A number above 0 that changes when the running thread is charged for a call.
+    pub(crate) fn charges(&self) -> u64 {
+        self.clock.now().wrapping_add(self.thread().file_calls.get()) << 1 | 1
+    }
+
     pub(crate) fn note_progress(&self) {
         self.thread().polls.set(0);
         self.thread().ready_polls.set(0);

@@ -353,13 +353,7 @@ impl Stepper {
             return self.continue_at(tracee, registers);
         };
         if (STATE..STATE + size_of::<Shared>() as u64).contains(call::sp(&mut registers)) {
-            // The guest has followed a bad pointer in the thread's call.
-            self.kernel.shared.clock.refill_budget();
-            self.kernel.process_mut().loaded = None;
-            let call =
-                Call { tracee, process: tracee, registers: self.kernel.saved_registers(self.kernel.current) };
-            self.switch_to(tracee, true)?;
-            return self.return_from(&call, -i64::from(libc::EFAULT));
+            return self.recover_from_guests_fault(tracee);
         }
         if self.kernel.ends_go_round(tracee, &registers) {
             return Ok(Turn::Ends);
@@ -379,6 +373,23 @@ impl Stepper {
             return Ok(Turn::Ends);
         }
         Ok(Turn::Continues)
+    }
+
+    /// The guest has followed a bad pointer in the thread's call.
+    fn recover_from_guests_fault(&mut self, tracee: Tracee) -> Result<Turn, TraceError> {
+        let has_not_begun = self.kernel.shared.charges_before_attempt.take() == self.kernel.shared.charges();
+        self.kernel.process_mut().loaded = None;
+        let call =
+            Call { tracee, process: tracee, registers: self.kernel.saved_registers(self.kernel.current) };
+        self.switch_to(tracee, true)?;
+        if has_not_begun {
+            // The call must take the time that it takes at an unpatched site.
+            self.load_vectors();
+            self.kernel.load(&call)?;
+            return self.handle(&call);
+        }
+        self.kernel.shared.clock.refill_budget();
+        self.return_from(&call, -i64::from(libc::EFAULT))
     }
 
     /// Whether the running thread is gone.

@@ -253,7 +253,7 @@ seeds/root: build/tests tools
 	$(all-seeds) $(cargo-test) --package ovid --lib --examples --test all -- --include-ignored --skip python:: --skip course::
 seeds/linux: build/tests tools
 	$(all-seeds) $(cargo-test) --package ovid --package ovid-engine --package ovid-stepper --test linux --test stepper \
-		--test shortcuts --test preemption
+		--test shortcuts --test preemption --test startups
 sampled-files = $(foreach it,$(python-files),$(if $(findstring @tiers.,$(file <$(wildcard tests/python/*/$(it).py))),$(it)))
 sampled-tests = $(addprefix seeds/,$(sampled-files))
 $(sampled-tests): private inputs = $(code)

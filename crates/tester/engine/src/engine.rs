@@ -23,7 +23,9 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_stepper::{Discard, DiskUse, Error, Files, Notice, Program, Resource, Step, Stepper, Stream};
+use ovid_stepper::{
+    Discard, DiskUse, Error, Files, Notice, Program, Resource, StartupCache, Step, Stepper, Stream,
+};
 
 use self::debugging::Debuggers;
 pub use self::dialling::Exchange;
@@ -62,6 +64,7 @@ pub struct Engine {
     places: SortedMap<u32, (Place, u32)>,
     /// How often each host has started a program.
     starts: SortedMap<u32, u64>,
+    startups: Option<StartupCache>,
     /// The stepper's digest of each program that has been started.
     digests: Vec<u64>,
     /// The host of each command that runs.
@@ -156,6 +159,7 @@ impl Engine {
             files: SortedMap::new(),
             places: SortedMap::new(),
             starts: SortedMap::new(),
+            startups: None,
             digests: Vec::new(),
             commands: SortedMap::new(),
             commands_started: 0,
@@ -187,6 +191,13 @@ impl Engine {
         self.call_log = Some(log);
     }
 
+    /// Lets Python programs start from snapshots of earlier starts, also those of other runs. For that, each
+    /// host has only two hash seeds, which it uses in turn, and the run's seed decides which comes first.
+    /// Apart from this, the cache never changes a run.
+    pub fn share_startups(&mut self, cache: StartupCache) {
+        self.startups = Some(cache);
+    }
+
     /// The last failed system calls of a host's latest program, even if it has ended. Without a log, there
     /// are none.
     pub fn failed_calls(&self, host: u32) -> Vec<String> {
@@ -204,6 +215,10 @@ impl Engine {
         let starts = self.starts.entry(host).or_default();
         *starts += 1;
         program.seed = hash(&(self.settings.seed, host, *starts));
+        if self.startups.is_some() {
+            let turn = (hash(&(self.settings.seed, host)) ^ *starts) % 2;
+            program.hash_seed = Some(hash(&("hashes", host, turn)));
+        }
         program.epoch_ns = self.epoch_for(program.epoch_ns);
         program.logs_calls |= self.call_log.is_some();
         // Programs build unique ids and random seeds from their process id and their start time, so both
@@ -224,6 +239,9 @@ impl Engine {
         self.places.insert(host, (place, tree));
         let mut stepper = Stepper::start(&program, files.of_tree(tree), interface)?;
         stepper.set_preemption(self.holds.preemption_of(host));
+        if let Some(cache) = &self.startups {
+            stepper.set_startup_cache(cache.clone());
+        }
         self.debuggers.equip(host, &program, &mut stepper);
         let process = Process {
             stepper,

@@ -30,8 +30,8 @@ mod shape;
 pub use ovid_stepper::{
     BOOT_NS, Command, Costs, Coverage, CoveredLine, Discard, DiskUse, EPOCH_NS, Error, FileAttributes, Files,
     FixedHasher, Focus, Hold, Host, Image, Incident, IncidentKind, Mount, MountSource, Notice, PowerLoss,
-    Preemption, Program, Resource, Root, RootMount, Share, SourceLine, Strategy, Stream, UserLimits,
-    allow_children, coarse_now, pin_thread, user_limits, without_session,
+    Preemption, Program, Resource, Root, RootMount, Share, SourceLine, StartupCache, Strategy, Stream,
+    UserLimits, allow_children, coarse_now, pin_thread, user_limits, without_session,
 };
 
 pub use self::call_log::{CallLog, Comparison};

@@ -23,7 +23,7 @@ use ovid_stepper::{Costs, Work};
 use self::messages::{Reply, Request};
 use self::requests::{Master, State};
 pub use self::shelf::Shelf;
-use crate::{CallLog, Engine, Journal, Record, Settings};
+use crate::{CallLog, Engine, Journal, Record, Settings, StartupCache};
 
 #[derive(Default)]
 struct Server {
@@ -76,7 +76,11 @@ impl Server {
             }
             (Request::Begin { key, seed, steps_max }, None) => {
                 self.files.clear();
-                let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max });
+                let mut engine = Engine::new(Settings { seed, shares_cpu: true, steps_max });
+                // A single run has too few starts to gain from snapshots, but must have the same hash seeds.
+                engine.share_startups(
+                    self.shelf.as_ref().map_or_else(|| StartupCache::new(0), Shelf::startups),
+                );
                 let journal = match &mut self.shelf {
                     Some(kept) => kept.lend(&format!("{seed} {key}"), engine)?,
                     None => Journal::without_file(engine, None),

@@ -2,6 +2,8 @@
 
 #[path = "without_gdb.rs"]
 mod gdb;
+#[path = "without_startups.rs"]
+mod startup;
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -9,6 +11,7 @@ use std::path::{Path, PathBuf};
 use ovid_sorted::SortedSet;
 
 pub use self::gdb::Gdb;
+pub use self::startup::StartupCache;
 use crate::net::Network;
 use crate::{Error, Files, Notice, Program, Purpose, Step};
 
@@ -51,6 +54,11 @@ impl Stepper {
 
     /// Cannot be called.
     pub fn step(&mut self, _: u64) -> Result<Step, Error> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn set_startup_cache(&mut self, _: StartupCache) {
         match self.0 {}
     }
 

@@ -95,7 +95,9 @@ pub use self::hash::FixedHasher;
 pub use self::host::supervise;
 pub use self::incident::{Incident, IncidentKind};
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
-pub use self::linux::{Gdb, Keyboard, Stepper, allow_children, coarse_now, pin_thread, user_limits};
+pub use self::linux::{
+    Gdb, Keyboard, StartupCache, Stepper, allow_children, coarse_now, pin_thread, user_limits,
+};
 pub use self::session::without_session;
 pub use self::strategy::Strategy;
 pub use self::user_limits::UserLimits;
@@ -116,6 +118,9 @@ pub struct Program {
     pub folder: PathBuf,
     /// Determines random numbers and thread scheduling.
     pub seed: u64,
+    /// If set, it determines Python's hashes of strings instead. Processes can share a snapshot of their
+    /// start only if they have the same; see [`StartupCache`].
+    pub hash_seed: Option<u64>,
     /// The program's process id, from 2 to 32,000. Its threads and children get the following ids. In a
     /// [`Root`], the ids start at 1.
     pub pid: u32,
@@ -169,6 +174,7 @@ impl Program {
             arguments: Vec::new(),
             folder: folder.into(),
             seed,
+            hash_seed: None,
             pid: 1000,
             epoch_ns: EPOCH_NS,
             environment: None,

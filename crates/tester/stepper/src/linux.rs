@@ -1,7 +1,8 @@
 //! The stepper for Linux. It has three layers, and each knows only those below it:
 //!
 //! 1. [`Stepper`] drives a program. [`exec`] starts it, the [`scheduler`] gives its threads their turns, and
-//!    [`snapshot`] copies it. [`races`] and [`debug`] watch or steer it, through the [`observers`].
+//!    [`snapshot`] copies it. [`races`], [`debug`] and [`startup`] watch or steer it, through the
+//!    [`observers`].
 //! 2. [`syscalls`] has the handlers. Each emulates a call, or lets the real kernel run it, or holds the
 //!    thread until the call can finish without blocking.
 //! 3. [`kernel`] has the state of the emulated Linux.
@@ -26,6 +27,8 @@ mod observers;
 mod races;
 mod scheduler;
 mod snapshot;
+#[cfg_attr(not(target_arch = "x86_64"), path = "linux/startup/absent.rs")]
+mod startup;
 mod syscalls;
 
 use std::rc::Rc;
@@ -42,6 +45,7 @@ use self::kernel::slow_start::SlowStart;
 use self::observers::Observers;
 use self::scheduler::Scheduler;
 use self::scheduler::memory::MemoryLimit;
+pub use self::startup::StartupCache;
 pub use crate::host::affinity::pin_thread;
 use crate::net::Network;
 use crate::shared::random::Random;

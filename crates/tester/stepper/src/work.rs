@@ -32,6 +32,8 @@ kinds! {
     Step Runs "steps";
     Start Runs "hosts started";
     Copy Runs "hosts copied";
+    Recording Runs "starts of Python recorded";
+    Skip Runs "starts of Python skipped";
     Fork Runs "processes forked";
     Execution Runs "programs executed";
     CodeByte Runs "bytes of code rewritten";

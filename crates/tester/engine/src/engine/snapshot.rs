@@ -67,6 +67,7 @@ impl Engine {
             files: files.collect::<io::Result<_>>()?,
             places: self.places.clone(),
             starts: self.starts.clone(),
+            startups: self.startups.clone(),
             digests: self.digests.clone(),
             commands: self.commands.clone(),
             stalls: self.stalls.clone(),

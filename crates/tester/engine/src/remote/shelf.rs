@@ -1,10 +1,10 @@
-//! Keeps the journals of earlier runs.
+//! Keeps the journals of earlier runs, and the snapshots of their servers' starts.
 
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 
-use crate::{Engine, Journal};
+use crate::{Engine, Journal, StartupCache};
 
 /// The journals of the most recent runs.
 pub struct Shelf {
@@ -12,18 +12,24 @@ pub struct Shelf {
     bytes_max: u64,
     /// With their keys, the most recent one first.
     journals: VecDeque<(String, Journal)>,
+    startups: StartupCache,
 }
 
 impl Shelf {
-    /// `store` is an absolute path without links. Between two runs, the journals take at most `bytes_max` of
+    /// `store` is an absolute path without links. Between two runs, the shelf takes at most `bytes_max` of
     /// memory and disk space.
     pub fn new(store: PathBuf, bytes_max: u64) -> Self {
-        Self { store, bytes_max, journals: VecDeque::new() }
+        let startups = StartupCache::new(STARTUP_BYTES_MAX.min(bytes_max / 2));
+        Self { store, bytes_max, journals: VecDeque::new(), startups }
+    }
+
+    pub(super) fn startups(&self) -> StartupCache {
+        self.startups.clone()
     }
 
     /// Returns the journal for the next run. `engine` is used if the key is new.
     pub(super) fn lend(&mut self, key: &str, engine: Engine) -> io::Result<Journal> {
-        let mut room = Some(self.bytes_max);
+        let mut room = Some(self.bytes_max - self.startups.bytes());
         self.journals.truncate(JOURNALS_MAX);
         self.journals.retain(|(_, journal)| {
             room = room.and_then(|room| room.checked_sub(journal.bytes()));
@@ -43,3 +49,5 @@ impl Shelf {
 }
 
 const JOURNALS_MAX: usize = 16;
+/// Five servers in Python need about 20 snapshots of 6 MiB.
+const STARTUP_BYTES_MAX: u64 = 160 << 20;

@@ -25,6 +25,7 @@ mod cpu_info;
 pub(super) mod credentials;
 pub(super) mod descriptors;
 pub(super) mod environment;
+mod hash_seeds;
 pub(super) mod ids;
 pub(super) mod injection;
 pub(super) mod interfaces;

@@ -1,6 +1,6 @@
 //! The only interface to the parts that watch or steer a run: the holds of
 //! [`preemption`](super::races::preemption), the [`Probes`] of coverage, the embedded [`debuggers`],
-//! [`gdb`](super::debug::gdb) and the [`call_log`](super::debug::call_log).
+//! [`gdb`](super::debug::gdb), the [`call_log`](super::debug::call_log), and the snapshots of a [`Startup`].
 //!
 //! The scheduler reports [`events`], and asks the questions in this file. The kernel and the handlers see
 //! only a trait, which [`kernel_events`] implements. The caller's [`controls`] also arrive here.
@@ -21,6 +21,7 @@ use super::debug::gdb::Debugging;
 use super::kernel::threads::ThreadTable;
 use super::races::places::Probes;
 use super::races::preemption::Holds;
+use super::startup::Startup;
 use crate::host::call::Call;
 use crate::shared::random::Random;
 use crate::{Program, Step};
@@ -29,6 +30,7 @@ pub(super) struct Observers {
     holds: Holds,
     probes: Probes,
     debuggers: Debuggers,
+    startup: Startup,
     /// `None` unless `Program::logs_calls` is set.
     call_log: Option<CallLog>,
     /// Only [`gdb`](super::debug::gdb) can see inside.
@@ -41,6 +43,7 @@ impl Observers {
             holds: Holds::new(!program.seed),
             probes: Probes::default(),
             debuggers: Debuggers::default(),
+            startup: Startup::default(),
             call_log: program.logs_calls.then(CallLog::default),
             debugging: Debugging::default(),
         }
@@ -52,6 +55,7 @@ impl Observers {
             holds: self.holds.clone(),
             probes: self.probes.clone(),
             debuggers: self.debuggers.duplicate(),
+            startup: self.startup.duplicate(),
             call_log: self.call_log.clone(),
             debugging: Debugging::default(),
         }
@@ -63,6 +67,7 @@ impl Observers {
 
     /// Adds what has been observed to the result of a step.
     pub(super) fn report(&mut self, step: Step) -> Step {
+        self.startup.end_step();
         let (holds, hold_count) = self.holds.end_step();
         let calls = self.call_log.as_mut().map(|log| log.take_lines(step.now_ns)).unwrap_or_default();
         Step { holds, hold_count, calls, ..step }
@@ -81,6 +86,7 @@ impl Observers {
     /// Whether the guest must leave each call of the running thread to the stepper.
     pub(super) fn need_every_call(&self, threads: ThreadTable<'_>) -> bool {
         self.call_log.is_some()
+            || self.startup.is_recording()
             || self.debugging.is_tapped()
             || self.holds.may_hold_at_unlock(threads)
             || self.debuggers.is_steady()
@@ -105,6 +111,14 @@ impl Observers {
     pub(super) fn own_call(&self, threads: ThreadTable<'_>, call: &Call) -> bool {
         let is_on_file = matches!(call.number(), libc::SYS_openat | libc::SYS_close);
         debuggers::is_request(call) || is_on_file && self.debuggers.is_importing_pdb(threads)
+    }
+
+    /// Whether a part of a run must not be skipped, because an observer looks at it.
+    fn need_whole_run(&self) -> bool {
+        self.call_log.is_some()
+            || self.debugging.is_tapped()
+            || self.debuggers.is_in_use()
+            || crate::coverage::Run::current().is_some()
     }
 
     /// Holds would disturb the steady schedule.

@@ -34,6 +34,8 @@ pub(crate) struct Clock {
     calendar_ns: Cell<u64>,
     /// The same for the monotonic clocks.
     monotonic_ns: Cell<u64>,
+    /// A bit for each place in the budget at which the calendar has been read. Only an observer clears them.
+    pub(crate) calendar_readings: Cell<u64>,
     /// The calendar time at virtual time 0.
     pub(crate) epoch_ns: Cell<u64>,
     /// The virtual time that the program spent waiting. The rest counts as its CPU time.
@@ -121,12 +123,13 @@ impl Clock {
     }
 
     /// Reads a clock within the budget.
-    #[allow(dead_code, reason = "only the guest uses it")]
     pub(crate) fn read_freely(&self, clock: i32, may_be_printing: bool) -> Option<u64> {
         self.origin(clock).ok()?;
         self.budget.set(self.budget.get().wrapping_sub(1));
         let readings = READS_MAX.checked_sub(self.budget.get())?;
-        if !is_calendar(clock) && !self.ignores_readings() {
+        if is_calendar(clock) {
+            self.calendar_readings.update(|bits| bits | 1 << (readings.wrapping_sub(1) % READS_MAX));
+        } else if !self.ignores_readings() {
             let next_ns = self.between_readings() + 1;
             if may_be_printing && readings <= FREE_READS && next_ns < self.now() + COUNTED_NS_MAX {
                 self.monotonic_ns.set(next_ns);

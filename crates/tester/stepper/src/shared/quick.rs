@@ -76,13 +76,9 @@ impl Shared {
                 self.end_turn(Phase::RETURNING, 0, 0);
                 Ok(None)
             }
-            number::CLOCK_GETTIME => {
-                self.charge_poll();
-                self.clock.charge_reads();
-                memory
-                    .write(second, Layout::Timespec.encode(self.read_clock(first as i32)?))
-                    .map(|()| Some(0))
-            }
+            number::CLOCK_GETTIME => memory
+                .write(second, Layout::Timespec.encode(self.call_clock(first as i32)?))
+                .map(|()| Some(0)),
             _ => {
                 self.charge_file_call();
                 match call {
@@ -95,7 +91,10 @@ impl Shared {
         }
     }
 
-    fn read_clock(&self, clock: i32) -> Result<u64, Errno> {
+    /// Reads a clock with a system call.
+    pub(crate) fn call_clock(&self, clock: i32) -> Result<u64, Errno> {
+        self.charge_poll();
+        self.clock.charge_reads();
         // See `MAKE_THREAD_CPUCLOCK` in Linux. The id 0 stands for the caller.
         let id = match clock {
             THREAD_CPU_TIME => 0,

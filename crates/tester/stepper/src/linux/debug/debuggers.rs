@@ -73,6 +73,10 @@ impl Debuggers {
         Self { terminal: None, client: None, ..self.clone() }
     }
 
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.terminal.is_some() || !self.wanted.is_empty()
+    }
+
     pub(crate) fn is_steady(&self) -> bool {
         self.steady.is_some()
     }

@@ -29,7 +29,7 @@ pub fn user_limits() -> UserLimits {
 }
 
 /// The soft and the hard limit of each resource.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Hash)]
 pub(crate) struct Limits([[u64; 2]; RESOURCES.len()]);
 
 impl Default for Limits {

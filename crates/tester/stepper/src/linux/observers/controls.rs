@@ -6,7 +6,7 @@ use crate::debuggers::{Client, EmbeddedDebugger, Terminal};
 use crate::linux::Stepper;
 use crate::linux::debug::call_log::CallLog;
 use crate::linux::debug::gdb;
-use crate::{Error, Hold, Preemption, Step};
+use crate::{Error, Hold, Preemption, StartupCache, Step};
 
 impl Stepper {
     /// Begins or stops holding threads between their system calls.
@@ -47,6 +47,12 @@ impl Stepper {
     /// The holds that no step has reported yet.
     pub fn unreported_holds(&self) -> Vec<Hold> {
         self.kernel.observers.holds.unreported(self.kernel.threads())
+    }
+
+    /// Lets a Python program with a [`Program::hash_seed`](crate::Program::hash_seed) start from a snapshot,
+    /// or add one. The run is the same.
+    pub fn set_startup_cache(&mut self, cache: StartupCache) {
+        self.kernel.observers.startup.set_cache(cache);
     }
 
     /// Lets pdb prompt. That alone does not change the run.

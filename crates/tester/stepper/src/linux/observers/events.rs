@@ -94,6 +94,9 @@ impl Stepper {
 
     /// Returns whether only an observer needs the stop.
     pub(crate) fn on_stop(&mut self, tracee: Tracee, status: c_int) -> bool {
+        if self.kernel.observers.startup.note_stop(status) {
+            return true;
+        }
         if self.kernel.observers.probes.may_cause(self.kernel.task().process, status) && visit_probe(self) {
             return true;
         }
@@ -167,8 +170,17 @@ impl Stepper {
         })
     }
 
-    /// Answers a call that is addressed to an observer.
+    /// Answers a call that is addressed to an observer, or skips the start of a program.
     pub(crate) fn on_call_admitted(&mut self, call: &Call) -> Option<Result<Action, Errno>> {
+        let observers = &self.kernel.observers;
+        if observers.startup.is_concerned(&self.kernel, call) && !observers.need_whole_run() {
+            let mut startup = std::mem::take(&mut self.kernel.observers.startup);
+            let action = startup.note_call(&mut self.kernel, call);
+            self.kernel.observers.startup = startup;
+            if let Some(action) = action {
+                return Some(Ok(action));
+            }
+        }
         debuggers::is_request(call).then(|| answer_debugger(self, call))
     }
 

@@ -83,7 +83,7 @@ impl Observer for Observers {
     }
 
     fn need_original_code(&self) -> bool {
-        self.debugging.is_tapped()
+        self.debugging.is_tapped() || self.startup.is_recording()
     }
 
     fn freeze_time(&self) -> bool {

@@ -11,7 +11,9 @@ use crate::shared::clock::{BOOT_NS, Layout, SECOND_NS};
 impl Syscall<'_> {
     pub(super) fn read_random(&mut self, buffer: u64, length: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        self.fill_randomly(&[(buffer, length)])
+        let hash_seed = self.kernel.hash_seed(self.call);
+        let action = self.fill_randomly(&[(buffer, length)])?;
+        hash_seed.map_or(Ok(()), |bytes| self.call.tracee.write(buffer, &bytes)).map(|()| action)
     }
 
     /// The kernel checks the range of `mincore`. Which pages are resident depends on the machine, so all are.

@@ -7,6 +7,7 @@ use libc::user_regs_struct;
 use super::field::Field;
 use super::position::Watch;
 use crate::host::tracee::Tracee;
+use crate::linux::kernel::arch::debug_registers::{CONTROL, STATUS, read, write};
 
 /// The registers of GDB's default description for Linux, in its order.
 pub(super) fn fields() -> Vec<Field> {
@@ -79,33 +80,10 @@ pub(super) fn take_hits(tracee: Tracee) -> u64 {
     hits
 }
 
-fn read(tracee: Tracee, register: usize) -> Option<u64> {
-    let mut word = 0_u64;
-    // SAFETY: unlike the C library's wrapper, the call stores the word that it has read.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_ptrace,
-            libc::PTRACE_PEEKUSER,
-            tracee.0,
-            DEBUG_REGISTERS + 8 * register,
-            &raw mut word,
-        )
-    };
-    (result == 0).then_some(word)
-}
-
-fn write(tracee: Tracee, register: usize, word: u64) -> bool {
-    // SAFETY: the request takes no pointer.
-    unsafe { libc::ptrace(libc::PTRACE_POKEUSER, tracee.0, DEBUG_REGISTERS + 8 * register, word) == 0 }
-}
-
 /// Which word of the packet has the address of the next instruction.
 pub(super) const PC_INDEX: usize = 16;
 pub(super) const DESCRIPTION: &str =
     "<target><architecture>i386:x86-64</architecture><osabi>GNU/Linux</osabi></target>";
 
-const DEBUG_REGISTERS: usize = offset_of!(libc::user, u_debugreg);
 const STACK_WORDS: u64 = 512;
-const STATUS: usize = 6;
-const CONTROL: usize = 7;
 const USER_END: u64 = (1 << 47) - 4096;

@@ -2,6 +2,8 @@
 
 #[path = "x86_64/cpuid.rs"]
 mod cpuid;
+#[path = "x86_64/debug_registers.rs"]
+pub(crate) mod debug_registers;
 #[path = "x86_64/hardware_random.rs"]
 mod hardware_random;
 #[path = "x86_64/operand.rs"]

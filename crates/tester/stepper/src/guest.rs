@@ -27,7 +27,7 @@ mod sockets;
 use core::arch::global_asm;
 
 use self::shared::clock::{Layout, REALTIME};
-use self::shared::quick::number;
+use self::shared::number;
 use self::shared::{STATE, Shared, entry};
 
 #[cfg(target_arch = "x86_64")]

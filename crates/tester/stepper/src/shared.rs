@@ -21,6 +21,7 @@ pub(crate) mod epolls;
 pub(crate) mod idling;
 pub(crate) mod lent_files;
 pub(crate) mod mailboxes;
+pub(crate) mod number;
 pub(crate) mod quick;
 pub(crate) mod random;
 mod turns;
@@ -76,7 +77,8 @@ pub(crate) struct Shared {
     pub(crate) dispositions: Dispositions,
     pub(crate) mailboxes: Mailboxes,
     pub(crate) epolls: Epolls,
-    /// For [`entry::SWITCH_VECTORS`]: the address of the next context, and the thread's rax, rcx, rdx and rip.
+    /// For [`entry::SWITCH_VECTORS`]: the address of the next context, and the thread's rax, rcx, rdx and
+    /// rip.
     pub(crate) detour: [Cell<u64>; 5],
     threads: [Thread; THREADS_MAX],
     contexts: [Context; THREADS_MAX],

@@ -111,7 +111,8 @@ pub(crate) fn totals() -> Vec<u64> {
 }
 
 fn add(index: usize, amount: u64) {
-    // A stepper can be dropped while its thread ends. Only this thread writes, so no locked addition is needed.
+    // A stepper can be dropped while its thread ends. Only this thread writes, so no locked addition is
+    // needed.
     let _ = COUNTS.try_with(|counts| counts[index].store(counts[index].load(Relaxed) + amount, Relaxed));
 }
 

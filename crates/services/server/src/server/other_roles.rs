@@ -111,7 +111,8 @@ impl Server {
     }
 
     /// Reports an HTTP request that [`HttpSettings::admit`](ovid_agent::HttpSettings::admit) has allowed.
-    /// Returns the id that the later [`Action::Respond`](super::Action::Respond) will carry, or `None` if the port is closed.
+    /// Returns the id that the later [`Action::Respond`](super::Action::Respond) will carry, or `None` if the
+    /// port is closed.
     #[must_use]
     pub fn http_request(
         &mut self,

@@ -7,7 +7,8 @@ use core::mem::offset_of;
 use core::sync::atomic::{Ordering, compiler_fence};
 
 use crate::errno::Errno;
-use crate::shared::quick::{self, Memory, number};
+use crate::shared::number;
+use crate::shared::quick::{self, Memory};
 use crate::shared::{CODE, Context, Phase, STATE, Shared, Thread, XSAVE_MASK, entry};
 use crate::{files, shared, sockets};
 

@@ -10,7 +10,7 @@ use core::sync::atomic::{Ordering, compiler_fence};
 use crate::errno::Errno;
 use crate::shared::idling::FREE_FILE_CALLS;
 use crate::shared::lent_files::{CLOSED_MAX, EMPTY_PATH, Key, Lookup, Purpose, RealFile, Status};
-use crate::shared::quick::number;
+use crate::shared::number;
 use crate::{own_call, shared};
 
 /// Whether a call is unobservable and worth an [`attempt`], which must follow at once.
@@ -51,7 +51,8 @@ fn answer(call: i64, arguments @ [first, second, third, fourth, ..]: [u64; 6]) -
         number::CLOSE => {
             let count = files.closed_count.get();
             files.closed[count % CLOSED_MAX].set(first as u32);
-            // The watchdog can stop the process here. The stepper then sees some entries twice, but misses none.
+            // The watchdog can stop the process here. The stepper then sees some entries twice, but misses
+            // none.
             compiler_fence(Ordering::SeqCst);
             files.closed_count.set(count + 1);
             Some(own_call(call, [first, 0, 0, 0]))

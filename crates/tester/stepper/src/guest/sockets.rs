@@ -19,7 +19,8 @@ use core::sync::atomic::{Ordering, compiler_fence};
 use crate::shared;
 use crate::shared::costs::Price;
 use crate::shared::mailboxes::{Destination, Entry, LOG_ENTRIES, Mailbox, Route};
-use crate::shared::quick::{self, Answer, number};
+use crate::shared::number;
+use crate::shared::quick::{self, Answer};
 use crate::shared::{NEVER, Phase};
 
 type Attempt = Option<Answer>;

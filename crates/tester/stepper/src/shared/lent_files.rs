@@ -2,11 +2,12 @@
 //!
 //! The stepper still resolves every path and admits every `open`. It then lends the guest two things:
 //!
-//! - A *fact*: the status that a path leads to, or that it leads nowhere. That answers the next `stat`, and an
-//!   `open` that must fail.
-//! - The [`Identity`] of a real file that it has let the kernel open. The guest asks the kernel for the status
-//!   of a descriptor. If that has such an identity, the stepper would pass a `read` or a `close`, so the guest
-//!   makes the call itself. Descriptors therefore need no tracking through `dup`, `fork` and snapshots.
+//! - A *fact*: the status that a path leads to, or that it leads nowhere. That answers the next `stat`, and
+//!   an `open` that must fail.
+//! - The [`Identity`] of a real file that it has let the kernel open. The guest asks the kernel for the
+//!   status of a descriptor. If that has such an identity, the stepper would pass a `read` or a `close`, so
+//!   the guest makes the call itself. Descriptors therefore need no tracking through `dup`, `fork` and
+//!   snapshots.
 //!
 //! **Invariant.** No path reaches the kernel from here, so a forged entry only deceives the program itself.
 
@@ -15,7 +16,7 @@
 use core::cell::Cell;
 
 use super::Flag;
-use super::quick::number;
+use super::number;
 
 #[repr(C)]
 pub(crate) struct LentFiles {
@@ -73,7 +74,8 @@ pub(crate) struct Status(pub(crate) [u64; 18]);
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Identity([u64; 5]);
 
-/// What a fact is about: an inode of the table, or an absolute path and whether a link at its end is followed.
+/// What a fact is about: an inode of the table, or an absolute path and whether a link at its end is
+/// followed.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub(crate) struct Key {

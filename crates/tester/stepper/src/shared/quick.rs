@@ -3,7 +3,7 @@
 
 use super::clock::{Layout, MONOTONIC, REALTIME, TICK_NS};
 use super::costs::Price;
-use super::{Futex, NEVER, Phase, Shared, Thread};
+use super::{Futex, NEVER, Phase, Shared, Thread, number};
 use crate::errno::Errno;
 
 /// The memory of the calling process.
@@ -213,52 +213,6 @@ impl Thread {
         self.result.set(0);
         self.due_ns.set(0);
     }
-}
-
-/// The numbers of system calls, on x86-64 and on aarch64.
-pub(crate) mod number {
-    const ARCH: usize = cfg!(target_arch = "aarch64") as usize;
-    pub(crate) const READ: i64 = [0, 63][ARCH];
-    pub(crate) const WRITE: i64 = [1, 64][ARCH];
-    pub(crate) const OPEN: i64 = [2, -10][ARCH];
-    pub(crate) const CLOSE: i64 = [3, 57][ARCH];
-    pub(crate) const STAT: i64 = [4, -11][ARCH];
-    pub(crate) const FSTAT: i64 = [5, 80][ARCH];
-    pub(crate) const LSTAT: i64 = [6, -12][ARCH];
-    pub(crate) const POLL: i64 = [7, -2][ARCH];
-    pub(crate) const RT_SIGACTION: i64 = [13, 134][ARCH];
-    pub(crate) const RT_SIGPROCMASK: i64 = [14, 135][ARCH];
-    pub(crate) const IOCTL: i64 = [16, 29][ARCH];
-    pub(crate) const PREAD64: i64 = [17, 67][ARCH];
-    pub(crate) const READV: i64 = [19, 65][ARCH];
-    pub(crate) const WRITEV: i64 = [20, 66][ARCH];
-    pub(crate) const ACCESS: i64 = [21, -13][ARCH];
-    pub(crate) const SELECT: i64 = [23, -3][ARCH];
-    pub(crate) const SCHED_YIELD: i64 = [24, 124][ARCH];
-    pub(crate) const NANOSLEEP: i64 = [35, 101][ARCH];
-    pub(crate) const GETPID: i64 = [39, 172][ARCH];
-    pub(crate) const SOCKET: i64 = [41, 198][ARCH];
-    pub(crate) const CONNECT: i64 = [42, 203][ARCH];
-    pub(crate) const SENDTO: i64 = [44, 206][ARCH];
-    pub(crate) const RECVFROM: i64 = [45, 207][ARCH];
-    pub(crate) const SENDMSG: i64 = [46, 211][ARCH];
-    pub(crate) const RECVMSG: i64 = [47, 212][ARCH];
-    pub(crate) const FCNTL: i64 = [72, 25][ARCH];
-    pub(crate) const READLINK: i64 = [89, -14][ARCH];
-    pub(crate) const SHUTDOWN: i64 = [48, 210][ARCH];
-    pub(crate) const SETSOCKOPT: i64 = [54, 208][ARCH];
-    pub(crate) const GETSOCKOPT: i64 = [55, 209][ARCH];
-    pub(crate) const GETTID: i64 = [186, 178][ARCH];
-    pub(crate) const FUTEX: i64 = [202, 98][ARCH];
-    pub(crate) const CLOCK_GETTIME: i64 = [228, 113][ARCH];
-    pub(crate) const CLOCK_NANOSLEEP: i64 = [230, 115][ARCH];
-    pub(crate) const EPOLL_WAIT: i64 = [232, -1][ARCH];
-    pub(crate) const EPOLL_CTL: i64 = [233, 21][ARCH];
-    pub(crate) const OPENAT: i64 = [257, 56][ARCH];
-    pub(crate) const NEWFSTATAT: i64 = [262, 79][ARCH];
-    pub(crate) const PSELECT6: i64 = [270, 72][ARCH];
-    pub(crate) const PPOLL: i64 = [271, 73][ARCH];
-    pub(crate) const EPOLL_PWAIT: i64 = [281, 22][ARCH];
 }
 
 /// SIGKILL and SIGSTOP.

@@ -5,7 +5,7 @@ use core::sync::atomic::Ordering;
 
 use super::clock::{FOREVER_NS, TICK_NS};
 use super::idling::FREE_FILE_CALLS;
-use super::quick::number;
+use super::number;
 use super::{NEVER, Phase, Shared, priority};
 
 impl Shared {

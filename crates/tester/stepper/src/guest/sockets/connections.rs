@@ -6,7 +6,7 @@ use crate::shared::clock::TICK_NS;
 use crate::shared::mailboxes::{
     AF_INET, AF_INET6, Entry, Mailbox, Operation, Route, is_routine_option, new_socket,
 };
-use crate::shared::quick::number;
+use crate::shared::number;
 use crate::{own_call, shared};
 
 pub(super) fn open([family, kind, protocol, ..]: [u64; 6]) -> Attempt {

@@ -9,7 +9,7 @@ use crate::shared;
 use crate::shared::clock::Layout;
 use crate::shared::epolls::{Control, ERROR_OR_HANGUP, EpollEvent, Member, ROOM};
 use crate::shared::mailboxes::{Entry, Mailbox, Operation, SELECTED_EVENTS};
-use crate::shared::quick::number;
+use crate::shared::number;
 
 #[repr(C)]
 #[derive(Clone, Copy)]

@@ -10,7 +10,7 @@ use crate::errno::Errno;
 use crate::shared;
 use crate::shared::clock::TICK_NS;
 use crate::shared::mailboxes::{DatagramHeader, Entry, Mailbox, Operation};
-use crate::shared::quick::number;
+use crate::shared::number;
 
 /// The arguments of a read or a write.
 #[derive(Clone, Copy)]

@@ -189,8 +189,8 @@ mod tests {
     fn the_guest_agrees_with_the_table() {
         macro_rules! check {
             ($($constant:ident)*) => {
-                $(if quick::number::$constant >= 0 {
-                    assert_eq!(name(quick::number::$constant).to_uppercase(), stringify!($constant));
+                $(if crate::shared::number::$constant >= 0 {
+                    assert_eq!(name(crate::shared::number::$constant).to_uppercase(), stringify!($constant));
                 })*
             };
         }

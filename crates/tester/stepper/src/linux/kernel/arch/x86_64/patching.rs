@@ -4,8 +4,8 @@
 //! The `syscall` itself stays. Code that jumps past the patch still works, the guest can fall back to it, and
 //! debuggers and signal handlers see the original addresses. Patching never changes a run.
 //!
-//! A short process would end before its counts are of use. So a site of a call on files that has been frequent
-//! in one process of the host is patched at its first call in all later ones.
+//! A short process would end before its counts are of use. So a site of a call on files that has been
+//! frequent in one process of the host is patched at its first call in all later ones.
 
 use super::sites;
 use crate::files::PAGE;

@@ -6,6 +6,7 @@
 mod skip;
 
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -106,7 +107,7 @@ impl Lab<'_> {
                         Event::Output(_, bytes) => output += &String::from_utf8_lossy(&bytes),
                         Event::Exited(status) => assert!(status.success(), "{output}"),
                         Event::Notice(_) => {}
-                        other => output += &format!("{at:?} {other:?}"),
+                        other => write!(output, "{at:?} {other:?}").unwrap(),
                     }
                 }
                 if start + 1 == starts && !output.is_empty() && std::mem::take(&mut copies) {

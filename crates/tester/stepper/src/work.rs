@@ -99,7 +99,7 @@ pub(crate) mod stops {
 
     /// Says at which of its own calls the program has stopped.
     pub(crate) fn count_call(number: libc::c_long) {
-        add(KINDS.len() + (number as usize).min(CALLS - 1), 1);
+        add(KINDS.len() + usize::try_from(number).map_or(CALLS - 1, |it| it.min(CALLS - 1)), 1);
     }
 }
 

@@ -12,9 +12,12 @@ use ovid_sorted::SortedMap;
 
 use super::tracee::Errno;
 
+/// `None` for a file that is no link.
+type Target = Option<Rc<[u8]>>;
+
 thread_local! {
-    /// The files that exist, each with its target if it is a link.
-    static INSTALLED: RefCell<SortedMap<Vec<u8>, Option<Rc<[u8]>>>> = const { RefCell::new(SortedMap::new()) };
+    /// The files that exist.
+    static INSTALLED: RefCell<SortedMap<Vec<u8>, Target>> = const { RefCell::new(SortedMap::new()) };
 }
 
 /// The target of a link, or `None` if there is certainly no link at this path.
@@ -26,7 +29,7 @@ pub(super) fn target(path: &Path) -> Result<Option<PathBuf>, Errno> {
 }
 
 /// The same for a path in the installed system. Unless `keeps_links`, only their absence is remembered.
-pub(super) fn installed_target(path: &[u8], keeps_links: bool) -> Result<Option<Rc<[u8]>>, Errno> {
+pub(super) fn installed_target(path: &[u8], keeps_links: bool) -> Result<Target, Errno> {
     INSTALLED.with_borrow_mut(|known| {
         if let Some(target) = known.get(path).filter(|it| it.is_none() || keeps_links) {
             return Ok(target.clone());

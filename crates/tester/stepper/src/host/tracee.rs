@@ -200,6 +200,13 @@ impl Tracee {
         self.read_into(address, &mut bytes).map(|()| bytes)
     }
 
+    /// Whether [`Self::read`] and [`Self::write`] take one call, however long the range is.
+    #[cfg(target_arch = "x86_64")]
+    pub(crate) fn allows_bulk_access(self) -> bool {
+        // SAFETY: there are no ranges to access.
+        !is_refused(unsafe { libc::process_vm_readv(self.0, std::ptr::null(), 0, std::ptr::null(), 0, 0) })
+    }
+
     fn read_into(self, address: u64, bytes: &mut [u8]) -> Result<(), Errno> {
         let length = bytes.len();
         let local = iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: length };

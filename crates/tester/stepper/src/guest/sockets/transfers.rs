@@ -27,8 +27,8 @@ struct Message {
 }
 
 pub(super) fn read(call: i64, arguments: [u64; 6]) -> Attempt {
-    let cell = mailbox_of(arguments[0] as i32)?;
-    let mut mailbox = cell.get();
+    let place = mailbox_of(arguments[0] as i32)?;
+    let mut mailbox = place.get();
     let message = Message::decode(call, arguments, mailbox.flags)?;
     let capacity = message.length()?;
     let capacity_min = if mailbox.flags & Mailbox::COUNTER == 0 { 1 } else { size_of::<u64>() };
@@ -54,7 +54,7 @@ pub(super) fn read(call: i64, arguments: [u64; 6]) -> Attempt {
     if mailbox.unread_bytes == 0 {
         mailbox.events &= !READABLE;
     }
-    cell.set(mailbox);
+    place.set(mailbox);
     shared().charge_read(mailbox.flags, count);
     log(Entry { operation: Operation::READ, file: message.file, length: header.length, ..Entry::default() });
     done(count)
@@ -72,8 +72,8 @@ fn read_nothing(message: Message, flags: u16) -> Attempt {
 }
 
 pub(super) fn write(call: i64, arguments: [u64; 6]) -> Attempt {
-    let cell = mailbox_of(arguments[0] as i32)?;
-    let mut mailbox = cell.get();
+    let place = mailbox_of(arguments[0] as i32)?;
+    let mut mailbox = place.get();
     let message = Message::decode(call, arguments, mailbox.flags)?;
     let length = message.length().filter(|length| (1..=mailbox.room_bytes as usize).contains(length))?;
     let bytes = outbox_room(0, length)?;
@@ -94,7 +94,7 @@ pub(super) fn write(call: i64, arguments: [u64; 6]) -> Attempt {
         shared().limit_ns.set(0);
         shared().charge_write(mailbox.flags);
     }
-    cell.set(mailbox);
+    place.set(mailbox);
     log(Entry { operation: Operation::WRITE, file: message.file, ..claim_outbox(length) });
     done(length)
 }

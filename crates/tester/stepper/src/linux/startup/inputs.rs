@@ -69,6 +69,10 @@ impl Outset {
         if kernel.tasks.len() > 1 || kernel.has_root() || kernel.next_timer(true).is_some() {
             return None;
         }
+        // gVisor does not show which pages are written, and copying them word by word is slower than a start.
+        if !tracee.proc_path("pagemap").exists() || !tracee.allows_bulk_access() {
+            return None;
+        }
         let environment = fs::read(tracee.proc_path("environ")).ok()?;
         let line = fs::read(tracee.proc_path("cmdline")).ok()?;
         let arguments: Vec<_> = line.strip_suffix(&[0])?.split(|&it| it == 0).map(<[u8]>::to_vec).collect();
@@ -185,6 +189,7 @@ fn is_constant(file: &Resolved) -> bool {
     let is_installed = is_system || python::contains(bytes(&file.shown), b"/lib/python3.");
     is_installed
         && !file.is_writable
+        && !file.shown.starts_with("/usr/src")
         && file.shown == file.real
         && !python::contains(bytes(&file.shown), b"-packages/")
 }

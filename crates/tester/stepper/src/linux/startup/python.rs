@@ -1,4 +1,4 @@
-//! Where CPython keeps the inputs that differ between two starts.
+//! Where the Python interpreter keeps the inputs that differ between two starts.
 //!
 //! Each is found by its value and by the words around it, so no symbols are needed. If a version of Python
 //! has another layout, nothing is found, and the prelude ends earlier or is used by fewer processes.
@@ -233,7 +233,7 @@ pub(super) fn clock_functions(tracee: Tracee, regions: &[Region]) -> Option<Vec<
 /// Whether code outside the standard library names something that has a hole, but no tripwire. Native code
 /// can do anything.
 pub(super) fn may_evade_tripwires(text: &[u8]) -> bool {
-    let names = ["mtime", "ctime", "atime", "native_id", "getstate"];
+    let names = ["mtime", "ctime", "atime", "ST_MTIME", "ST_CTIME", "ST_ATIME", "native_id", "getstate"];
     text.starts_with(b"\x7fELF") || names.iter().any(|name| contains(text, name.as_bytes()))
 }
 

@@ -156,12 +156,17 @@ impl Recording {
                     || self.note_question(kernel, call, Question::Listing(inode))
             }
             libc::SYS_close => !is_stream,
-            libc::SYS_fstat => true,
             libc::SYS_newfstatat => call.tracee.read(second, 1).is_ok_and(|it| it == [0]) && call.fd() >= 0,
             libc::SYS_mmap => fourth as c_int & libc::MAP_SHARED == 0,
             // `selectors` tries `epoll`, and `qsort` asks for the size of the memory.
-            libc::SYS_epoll_create1 | libc::SYS_sysinfo | libc::SYS_getcwd | libc::SYS_uname => true,
-            libc::SYS_brk | libc::SYS_mremap | libc::SYS_sigaltstack => true,
+            libc::SYS_epoll_create1
+            | libc::SYS_sysinfo
+            | libc::SYS_getcwd
+            | libc::SYS_uname
+            | libc::SYS_fstat
+            | libc::SYS_brk
+            | libc::SYS_mremap
+            | libc::SYS_sigaltstack => true,
             // Python installs its handlers after it has set `sys.argv`, and before it imports `site`.
             libc::SYS_rt_sigaction => is_armed || self.arm(call).is_some(),
             libc::SYS_gettid => !is_armed || self.id_use.replace(self.candidates).is_none(),

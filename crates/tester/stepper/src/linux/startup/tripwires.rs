@@ -33,7 +33,9 @@ impl Tripwires {
                 .iter()
                 .enumerate()
                 .all(|(index, &word)| debug_registers::write(self.tracee, index, word))
-            && debug_registers::write(self.tracee, debug_registers::CONTROL, control);
+            && debug_registers::write(self.tracee, debug_registers::CONTROL, control)
+            // An emulated kernel may accept the request, and ignore it.
+            && debug_registers::read(self.tracee, debug_registers::CONTROL).is_some_and(|it| it & control == control);
         self.is_watching
     }
 

@@ -172,12 +172,12 @@ pub(crate) fn is_between_calls(_: Tracee) -> bool {
     false
 }
 
-#[expect(clippy::unused_self, reason = "x86-64 needs the kernel")]
 /// No call site is patched here.
 pub(crate) fn is_in_stub(_address: u64) -> bool {
     false
 }
 
+#[expect(clippy::unused_self, reason = "x86-64 needs the kernel")]
 impl Kernel {
     /// The guest switches no threads here.
     pub(crate) fn can_resume_through_guest(&self, _: &user_regs_struct) -> bool {

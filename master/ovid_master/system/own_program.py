@@ -55,7 +55,9 @@ def add_gdb(flags: DebugFlags) -> None:
     program = os.path.join(CHECKOUT, BUILT[0])
     if flags.attach is None or flags.debugger not in (None, "gdb") or DESCRIPTOR_VARIABLE in os.environ:
         return
-    if find_any() == program and not os.path.exists(os.path.join(os.path.dirname(program), "features", "gdb")):
+    if find_any() == program and not os.path.exists(
+        os.path.join(os.path.dirname(program), "features", "gdb")
+    ):
         print("building ovid's support for GDB, which takes a minute or two", file=sys.stderr)
         variables = {name: value for name, value in os.environ.items() if name != VARIABLE}
         build = [os.path.join(CHECKOUT, "master", "build"), "gdb"]

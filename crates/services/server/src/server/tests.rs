@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::grid::Grid;
-use ovid_agent::{Agent, Outbox, Registry, Text};
+use ovid_agent::{Agent, ErasedAgent, Input, Outbox, Registry, Text};
 use ovid_trace::What;
 
 use super::*;

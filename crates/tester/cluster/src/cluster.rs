@@ -95,6 +95,10 @@ pub struct Cluster<'a> {
     calm_until: Time,
     /// The faults that are due and whose effects have not ended, with their numbers.
     active_faults: Vec<(u64, Kind)>,
+    /// The number of those that have begun.
+    faults_in_effect: usize,
+    /// The time, the host and the receivers of the last watched step.
+    last_messages: (Time, u32, Vec<u32>),
     /// The links that each partition cuts.
     cuts: SortedMap<Cause, (Vec<(u32, u32)>, links::Cut)>,
     /// The host and the number of each request of `ovid-control` that waits for its turn.
@@ -235,6 +239,8 @@ impl<'a> Cluster<'a> {
             tracks_all_writes: false,
             calm_until: Time::ZERO,
             active_faults: Vec::new(),
+            faults_in_effect: 0,
+            last_messages: Default::default(),
             cuts: SortedMap::new(),
             control_requests: VecDeque::new(),
             watcher: None,
@@ -421,8 +427,9 @@ impl<'a> Cluster<'a> {
     pub fn finish(&mut self) -> anyhow::Result<()> {
         self.engine.leave()?;
         self.tell(News::Observed(format!("traffic {}", self.engine.call((), |engine| engine.fingerprint()))));
-        self.seen.obstruction =
-            (self.blueprint.has_clients() && self.is_obstructed()).then(|| OBSTRUCTION.to_owned());
+        if self.blueprint.has_clients() && self.is_obstructed() {
+            self.seen.obstruction = Some(OBSTRUCTION.to_owned());
+        }
         self.record("finish", &json!({}));
         for host in self.hosts() {
             // The end of the run is no crash.

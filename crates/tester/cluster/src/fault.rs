@@ -34,6 +34,9 @@ pub struct Fault {
     /// If set, only uses of the disk count, and the crash follows this much later. It then falls between the
     /// steps of rare work, such as taking a snapshot.
     pub after_disk_us: Option<u64>,
+    /// The last so many messages of a victim's step count as not sent yet, if the fault begins
+    /// right after that step. A crash loses them, and a pause delays them.
+    pub withheld: usize,
     /// For the choices that depend on the state of the victim.
     pub seed: u64,
     pub text: String,
@@ -56,6 +59,7 @@ impl Fault {
             percent: 0,
             after: 0,
             after_disk_us: None,
+            withheld: 0,
             seed: 0,
             text: String::new(),
         }

@@ -18,7 +18,7 @@ pub struct Observations {
     pub hits: Vec<(u64, Kind)>,
     /// How often each action of `ovid-control` or `docker` has had an effect.
     pub controls: SortedMap<String, usize>,
-    /// Says that the test has kept servers from answering their clients, if it has.
+    /// Says how the test itself may have caused a failure, such as by keeping servers from their clients.
     pub obstruction: Option<String>,
     /// Set if a program has complained about the dates of a certificate.
     pub date_hint: Option<String>,

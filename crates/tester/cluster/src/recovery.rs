@@ -29,10 +29,6 @@ impl Recovery {
         true
     }
 
-    pub(crate) fn has_served(&self) -> bool {
-        self.has_served
-    }
-
     pub fn is_over(&self) -> bool {
         self.since.is_none()
     }

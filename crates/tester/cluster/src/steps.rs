@@ -14,10 +14,8 @@ pub struct Step<'a> {
     pub now: Time,
     pub host: u32,
     pub action: Action<'a>,
-    /// Whether the host is a server, and both its faults and the present state of the cluster allow a crash.
-    pub may_crash: bool,
-    /// Whether the system has not served since the last fault.
-    pub is_recovering: bool,
+    /// Whether a fault may begin whatever it hits: none is in effect, all servers run, and the test allows it.
+    pub is_intact: bool,
 }
 
 #[derive(Clone, Copy)]

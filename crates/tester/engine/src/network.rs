@@ -20,6 +20,7 @@ mod packets;
 mod parking;
 mod pipe;
 mod ports;
+mod retraction;
 mod socket;
 mod subnets;
 mod tcp;
@@ -79,6 +80,8 @@ pub struct Network {
     is_master_woken: bool,
     /// The sender, the receiver and the first bytes of the messages since the last step.
     messages: Vec<(u32, u32, Vec<u8>)>,
+    /// What the last step has put on the wire, each with its sender and its receiver.
+    last_sent: Vec<((u32, u32), retraction::Sent)>,
     allowance: Allowance,
     datagram_bytes: usize,
     datagram_hits: DatagramHits,
@@ -164,6 +167,7 @@ impl Network {
             woken: SortedSet::new(),
             is_master_woken: false,
             messages: Vec::new(),
+            last_sent: Vec::new(),
             allowance: Allowance::default(),
             datagram_bytes: 0,
             datagram_hits: DatagramHits::default(),
@@ -396,6 +400,7 @@ impl Network {
     pub(crate) fn finish_step(&mut self, host: u32, now: Time) -> (Vec<(u32, Vec<u8>)>, Option<String>) {
         // The program has seen what it did to its own sockets.
         self.woken.remove(&host);
+        self.last_sent.clear();
         self.launch(now);
         let own = std::mem::take(&mut self.messages).into_iter().filter(|message| message.0 == host);
         let mut messages: Vec<_> = own.map(|(_, to, bytes)| (to, bytes)).collect();

@@ -18,10 +18,29 @@ pub struct Case {
     pub selection: Selection,
     /// The most holds of threads.
     pub holds: Option<u64>,
-    /// Where the subject crashes its servers, beside the planned faults.
-    pub crash_point: Option<u64>,
+    /// The faults that a sweep has chosen, in the order of time. No planned fault follows them.
+    pub crash_points: Vec<CrashPoint>,
     /// What replaces the seed's faults and holds in a run around a saved failure. Only the subject reads it.
     pub steering: Option<Arc<dyn Any + Send + Sync>>,
+}
+
+/// A fault in a gap between two calls. It is written as `NANOSECONDS:FAULT:MILLISECONDS:GAP`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CrashPoint {
+    /// From the start of the load. The fault comes at the first such gap from then on, since shrinking moves
+    /// the gaps.
+    pub at_ns: u64,
+    /// Without one, it is written as a number, and all servers crash after the next step of one of them.
+    pub choice: Option<ChosenFault>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChosenFault {
+    /// Only the subject reads it.
+    pub name: String,
+    pub duration_ms: u32,
+    /// A hash of the gap's name.
+    pub gap: u32,
 }
 
 /// What a subject lets a search leave out, beside the holds of threads. A plain suite has neither, and no
@@ -51,9 +70,36 @@ pub struct Happened {
 }
 
 impl Case {
-    /// The crash point, unless the selection leaves out that fault.
-    pub fn kept_crash_point(&self) -> Option<u64> {
-        self.crash_point.filter(|_| self.selection.keeps_fault(CHOSEN_CRASH))
+    /// The crash points, unless the selection leaves out their faults.
+    pub fn kept_crash_points(&self) -> &[CrashPoint] {
+        if self.selection.keeps_fault(CHOSEN_CRASH) { &self.crash_points } else { &[] }
+    }
+}
+
+impl FromStr for CrashPoint {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = || {
+            let (at_ns, choice) = match text.split(':').collect::<Vec<_>>()[..] {
+                [at_ns] => (at_ns, None),
+                [at_ns, name, duration_ms, gap] => {
+                    let (duration_ms, gap) = (duration_ms.parse().ok()?, u32::from_str_radix(gap, 16).ok()?);
+                    (at_ns, Some(ChosenFault { name: name.to_owned(), duration_ms, gap }))
+                }
+                _ => return None,
+            };
+            Some(Self { at_ns: at_ns.parse().ok()?, choice })
+        };
+        parse().ok_or("expected a point as a failure prints it, such as 1682384000:pause:3000:9f3a12c4")
+    }
+}
+
+impl fmt::Display for CrashPoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.at_ns)?;
+        let Some(ChosenFault { name, duration_ms, gap }) = &self.choice else { return Ok(()) };
+        write!(f, ":{name}:{duration_ms}:{gap:08x}")
     }
 }
 
@@ -139,12 +185,22 @@ impl fmt::Display for Numbers {
     }
 }
 
-/// The number of the fault at a crash point. Planned faults count from 1.
+/// The number of the faults at crash points. Planned faults count from 1.
 pub const CHOSEN_CRASH: u64 = 0;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crash_point_is_read_as_it_is_written() {
+        for text in ["7000", "7000:kill-all:0:00c0ffee"] {
+            assert_eq!(text.parse::<CrashPoint>().unwrap().to_string(), text);
+        }
+        for wrong in ["", "x", "7:kill", "7:kill:-1:0", "7:kill:0:g"] {
+            assert!(wrong.parse::<CrashPoint>().is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn numbers_are_merged_into_ranges() {

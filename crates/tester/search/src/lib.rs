@@ -1,7 +1,7 @@
 //! Searches for a failure of any [`Subject`] that runs in the engine, and makes it small and repeatable.
 //!
 //! A subject executes a [`Case`], and returns a [`Recording`] with its [`Tape`] and the verdict of its
-//! [`Report`]. A [`Session`] runs many cases: [`Seeds`] and their crash points, the attempts at shrinking a
+//! [`Report`]. A [`Session`] runs many cases: [`Seeds`] and a [`Sweep`] between them, the attempts at shrinking a
 //! failure, and the one run that a person [`Visit`]s. A [`RunHash`] recognises a run on another machine, and
 //! [`Results`] is its folder in the [`store`]. A [`Budget`] limits a search by counted work.
 //!
@@ -28,9 +28,9 @@ mod visit;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use self::budget::{Budget, work_of};
-pub use self::case::{CHOSEN_CRASH, Case, Choices, Happened, Numbers, Selection};
+pub use self::case::{CHOSEN_CRASH, Case, Choices, ChosenFault, CrashPoint, Happened, Numbers, Selection};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
-pub use self::progress::{Pace, print_costs, progress_bar, real_now};
+pub use self::progress::{Pace, is_past, print_costs, progress_bar, real_now};
 pub use self::recording::threads::{LONGEST_HOLD, Threads};
 pub use self::recording::transcript::{earlier_transcript, repeatability};
 pub use self::recording::{Recording, Symptom, leak_notes};
@@ -41,7 +41,7 @@ pub use self::report::{
 pub use self::results::Results;
 pub use self::scratch::Scratch;
 pub use self::session::measuring::{Measured, Reached};
-pub use self::session::seeds::{Found, Seeds, Shard};
+pub use self::session::seeds::{Found, Seeds, Shard, Sweep};
 pub use self::session::{Recorded, Session, Settings};
 pub use self::store::unique_number;
 pub use self::subject::{Subject, Trial};

@@ -35,8 +35,9 @@ impl ProgressLog {
         *next = real + LOG_INTERVAL;
         let (reached, took) = (now.since(Time::ZERO), real.saturating_sub(began));
         print_note(&format!(
-            "{}: seed {seed} is at {:.1} virtual seconds after {} s",
+            "{}{}: seed {seed} is at {:.1} virtual seconds after {} s",
             bar.message(),
+            bar.prefix(),
             reached.as_secs_f64(),
             took.as_secs()
         ));
@@ -85,7 +86,7 @@ pub fn progress_bar(task: &'static str, runs: usize, time_limit_s: u64) -> Progr
     let template = if runs == 0 {
         "{spinner} {msg}"
     } else {
-        "{spinner} {msg} {bar:30} {pos} of {len} virtual seconds, {eta} left"
+        "{spinner} {msg}{prefix} {bar:30} {pos} of {len} virtual seconds, {eta} left"
     };
     let style = ProgressStyle::with_template(template).expect("the templates are valid");
     let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr_with_hz(4));
@@ -94,7 +95,7 @@ pub fn progress_bar(task: &'static str, runs: usize, time_limit_s: u64) -> Progr
     bar
 }
 
-pub(crate) fn is_past(deadline: Option<Instant>) -> bool {
+pub fn is_past(deadline: Option<Instant>) -> bool {
     deadline.is_some_and(|deadline| deadline <= real_now())
 }
 

@@ -42,10 +42,6 @@ pub struct Recording<E> {
     pub happened: Happened,
     /// The start times of the operations that the first finding names.
     pub witnesses: Vec<Time>,
-    /// The crash points that a search may try, the most deserving first.
-    pub crash_points: Vec<u64>,
-    /// The number of crash points that were tried and gave a verdict, in this run or in those of its seed.
-    pub crash_points_tried: usize,
     /// What else the subject knows about the run.
     pub evidence: E,
     pub threads: Threads,
@@ -99,8 +95,6 @@ impl<E> Recording<E> {
             symptom: Symptom::of(report),
             happened: Happened::default(),
             witnesses: report.witnesses.clone(),
-            crash_points: Vec::new(),
-            crash_points_tried: 0,
             evidence,
             threads: Threads::default(),
             debugging: Debugging::default(),

@@ -132,7 +132,7 @@ impl<'a, S: Subject> Session<'a, S> {
             time_limit_s: self.settings.time_limit_s,
             selection: self.settings.selection.clone(),
             holds: self.settings.holds,
-            crash_point: None,
+            crash_points: Vec::new(),
             steering: None,
         }
     }
@@ -149,6 +149,7 @@ impl<'a, S: Subject> Session<'a, S> {
         let end = AtomicUsize::new(count);
         self.in_parallel(&end, |place| {
             let is_needed = || place < end.load(Ordering::Relaxed);
+            bar.set_prefix(format!(", run {} of {count}", place + 1));
             let recording = self.record(&case(place), Mode::Shared, bar, is_needed)?;
             if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
                 let mut found = lock(&found);
@@ -197,12 +198,6 @@ impl<'a, S: Subject> Session<'a, S> {
     pub fn budget_for_explaining(&self) -> Budget {
         let limit = self.settings.shrink_limit;
         Budget::new(if limit.is_zero() { limit } else { limit.max(EXPLAINING_WORK_MIN) })
-    }
-
-    /// Runs one more case from within [`Self::first_of`], with the snapshots of the calling thread.
-    fn run_here(&self, case: &Case, bar: &ProgressBar) -> anyhow::Result<Recorded<S>> {
-        bar.inc_length(case.time_limit_s);
-        self.record(case, Mode::Shared, bar, || true)
     }
 
     /// Runs a case once more from its start, unless the user has interrupted the command.

@@ -8,7 +8,7 @@ use ovid_checkers::history::Validity;
 
 use super::*;
 
-/// It sends ten requests in as many seconds, with two faults and three crash points.
+/// It sends ten requests in as many seconds, with two faults.
 struct Model {
     choices: Choices,
     fails: fn(&Case) -> bool,
@@ -45,8 +45,6 @@ impl Subject for Model {
         let faults = (1..=2).filter(|&it| self.choices.faults && case.selection.keeps_fault(it));
         run.happened.faults = faults.map(timed).collect();
         run.work = Duration::from_secs(100 * run.happened.requests.len() as u64);
-        run.crash_points = if case.crash_point.is_none() { vec![30, 10, 20] } else { Vec::new() };
-        run.crash_points_tried = usize::from(case.crash_point.is_some());
         Ok(run)
     }
 }
@@ -70,17 +68,21 @@ fn with_session<T>(
     work(&Session::new(settings, model, Scratch::new(store.path()).unwrap(), &stop).unwrap())
 }
 
-/// A seed, whether it has passed, and the number of its crash points that were tried.
-type Summary = (u64, bool, usize);
-
-/// Also returns the seed and the crash point that are shown. One thread and four must agree.
-fn search(seeds: Seeds, continues: bool, fails: fn(&Case) -> bool) -> (Vec<Summary>, (u64, Option<u64>)) {
+/// Each seed and whether it has passed, the seed that is shown, and the number of seeds at each turn of the
+/// sweep. That tries one crash point of seed 1. One thread and four must agree.
+fn search(seeds: Seeds, continues: bool, fails: fn(&Case) -> bool) -> (Vec<(u64, bool)>, u64, Vec<usize>) {
     let [one, several] = [1, 4].map(|jobs| {
         with_session(jobs, Choices::ALL, fails, |session| {
-            let summary =
-                |run: &Recording<()>, points| (run.case.seed, run.validity == Validity::Valid, points);
-            let Found { summaries, shown, .. } = session.search(&seeds, summary, |_| continues).unwrap();
-            (summaries, (shown.case.seed, shown.case.crash_point))
+            let summary = |run: &Recording<()>| (run.case.seed, run.validity == Validity::Valid);
+            let mut turns = Vec::new();
+            let mut sweep = |passed: &mut [_], _| {
+                turns.push(passed.len());
+                let crash_points = vec![CrashPoint { at_ns: passed.len() as u64, choice: None }];
+                let run = session.run_once(&Case { crash_points, ..session.case(1) })?;
+                Ok(Some(run).filter(|it| it.validity != Validity::Valid))
+            };
+            let found = session.search(&seeds, summary, |_| continues, Some(&mut sweep)).unwrap();
+            (found.summaries, found.shown.case.seed, turns)
         })
     });
     assert_eq!(one, several);
@@ -98,9 +100,8 @@ fn shrink(choices: Choices, fails: fn(&Case) -> bool) -> (Option<String>, Case, 
 
 #[test]
 fn a_search_ends_at_the_first_failing_seed() {
-    let (summaries, shown) = search(Seeds::new(1, 20), false, |case| case.seed % 3 == 0);
-    assert_eq!(summaries, [(1, true, 0), (2, true, 0), (3, false, 0)]);
-    assert_eq!(shown, (3, None));
+    let found = search(Seeds::new(1, 20), false, |case| case.seed % 3 == 0);
+    assert_eq!(found, (vec![(1, true), (2, true), (3, false)], 3, vec![]));
 }
 
 #[test]
@@ -114,24 +115,27 @@ fn shards_take_turns_with_the_seeds() {
 
 #[test]
 fn a_spent_budget_ends_the_search_after_one_whole_seed() {
-    let seeds = Seeds { budget: Some(Duration::ZERO), crash_points_max: 3, ..Seeds::new(1, 20) };
-    assert_eq!(search(seeds, false, |_| false).0, [(1, true, 3)]);
+    let seeds = Seeds { budget: Some(Duration::ZERO), ..Seeds::new(1, 20) };
+    assert_eq!(search(seeds, false, |_| false).0, [(1, true)]);
 }
 
 #[test]
-fn only_the_best_crash_points_are_tried_and_in_the_order_of_time() {
-    let seeds = Seeds { crash_points_max: 2, ..Seeds::new(1, 3) };
-    let fails = |case: &Case| case.crash_point == Some(20) || case.seed == 2 && case.crash_point == Some(30);
-    assert_eq!(search(seeds, false, fails), (vec![(1, true, 2), (2, false, 2)], (2, Some(30))));
+fn the_sweep_has_a_turn_after_each_block_of_seeds() {
+    assert_eq!(search(Seeds::new(1, 65), false, |_| false).2, [3, 10, 30, 60, 65]);
+}
+
+#[test]
+fn a_failure_of_the_sweep_stands_for_its_seed_in_every_shard() {
+    let fails = |case: &Case| !case.crash_points.is_empty();
+    assert_eq!(search(Seeds::new(1, 9), false, fails), (vec![(1, false), (2, true), (3, true)], 1, vec![3]));
+    let seeds = Seeds { shard: "2/2".parse().unwrap(), ..Seeds::new(1, 4) };
+    assert_eq!(search(seeds, false, fails).0, [(2, true), (4, true), (1, false)]);
 }
 
 #[test]
 fn a_search_that_continues_counts_every_failure_and_shows_the_first() {
-    let seeds = Seeds { crash_points_max: 1, ..Seeds::new(1, 4) };
-    let (summaries, shown) =
-        search(seeds, true, |case| case.seed == 1 || case.seed == 3 && case.crash_point.is_some());
-    assert_eq!(summaries, [(1, false, 0), (2, true, 1), (3, false, 1), (4, true, 1)]);
-    assert_eq!(shown, (1, None));
+    let found = search(Seeds::new(1, 5), true, |case| case.seed == 4 || !case.crash_points.is_empty());
+    assert_eq!(found, (vec![(1, false), (2, true), (3, true), (4, false), (5, true)], 1, vec![3]));
 }
 
 #[test]

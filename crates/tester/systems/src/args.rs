@@ -10,12 +10,13 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use clap::builder::ArgPredicate;
 use ovid_cluster::{NodeFiles, Room, SECONDS_MAX};
-use ovid_search::{DebugArgs, Measured, Numbers, RunHash, Seeds, Selection, Settings, Shard};
+use ovid_search::{CrashPoint, DebugArgs, Measured, Numbers, RunHash, Seeds, Selection, Settings, Shard};
 use ovid_shell::{self as shell, quoted};
 
 use self::saved::SavedArgs;
 use crate::date;
 use crate::file::{Permissions, System, implied};
+use crate::sweep::shot::Shot;
 
 #[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -88,8 +89,8 @@ pub struct SystemArgs {
     #[arg(long, value_name = "DAYS", conflicts_with_all = ["file", "command", "init", "merge"])]
     #[arg(help_heading = "Suites and Compose projects")]
     pub(crate) prune_images: Option<u16>,
-    /// The most crash points to try one by one in every third seed of a search [default: 20, or 0 for a
-    /// Compose project without a test]
+    /// The most runs with a fault in a chosen gap, for every three seeds of a search [default: as many as a
+    /// budget of work allows, or 0 for a Compose project without a test]
     #[arg(long, value_name = "COUNT", help_heading = "The search")]
     pub(crate) crash_points: Option<usize>,
     /// The counted work to spend on shrinking a failure, in seconds of an ordinary core [default: 60, or 0
@@ -135,10 +136,10 @@ pub struct SystemArgs {
     #[arg(long, value_name = "COUNT")]
     #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) holds: Option<u64>,
-    /// Crash the servers at this point of the seed, as fault 0
+    /// Inject a fault in this gap of the seed, as fault 0. Can be repeated
     #[arg(long, value_name = "POINT", requires = "seed", conflicts_with = "seeds")]
     #[arg(help_heading = "Flags that a failure prints")]
-    pub(crate) crash_point: Option<u64>,
+    pub(crate) crash_point: Vec<CrashPoint>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "one_run", conflicts_with = "seeds")]
     #[arg(help_heading = "Flags that a failure prints")]
@@ -265,6 +266,10 @@ impl SystemArgs {
             system.layout.epoch_ns = epoch_ns;
             system.has_date = true;
         }
+        system.is_swept = self.crash_points.map_or(!system.only_probes(), |count| count > 0)
+            && self.only_faults.is_none()
+            && !self.syscall_log
+            && !Shot::all(&system).is_empty();
         if !self.lab_files.is_empty() {
             system.test.watch_imports(&self.lab_files);
         }
@@ -299,13 +304,12 @@ impl SystemArgs {
         }
     }
 
-    pub(crate) fn search(&self, system: &System) -> Seeds {
+    pub(crate) fn search(&self) -> Seeds {
         Seeds {
             first: self.seed.unwrap_or(1),
             count: self.seed_count(),
             shard: self.shard,
             budget: self.budget.map(|seconds| Duration::from_secs(seconds.into())),
-            crash_points_max: self.crash_points.unwrap_or(if system.only_probes() { 0 } else { 20 }),
             repeats_failure: !self.for_grader,
             // With a log of system calls, even a valid run is shown.
             repeats_last: self.syscall_log,

@@ -51,7 +51,7 @@ pub(crate) enum Start {
 pub(crate) struct SavedFault {
     /// With the time and the duration that it really had.
     pub(crate) fault: Fault,
-    /// Whether it was at a crash point, after which a minority restarts late.
+    /// Whether a minority restarts late.
     pub(crate) is_staggered: bool,
     /// `None` if its hosts had done nothing yet.
     pub(crate) trigger: Option<Trigger>,

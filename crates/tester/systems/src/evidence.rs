@@ -6,6 +6,7 @@
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::listed;
@@ -20,6 +21,7 @@ use ovid_suites::{Progress, TestResult};
 use serde::{Deserialize, Serialize};
 
 use crate::file::{Role, System};
+use crate::watchers::gaps::Gaps;
 use crate::watchers::trail::Trail;
 
 /// What the test's commands have done so far.
@@ -39,6 +41,9 @@ pub(crate) struct TestLog {
     pub(crate) hang: Option<String>,
     pub(crate) unavailable: usize,
     pub(crate) failed_tries: Vec<FailedTries>,
+    pub(crate) crash_points_tried: usize,
+    /// The work of the run up to its last crash point.
+    pub(crate) work_at_point: Duration,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -52,7 +57,7 @@ pub(crate) struct Evidence {
     /// How often each action of `ovid-control` has had an effect.
     #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
     pub(crate) controls: SortedMap<String, usize>,
-    /// Says that the test has kept servers from answering a workload, if it has.
+    /// Says how the test itself may have caused a failure.
     #[serde(skip)]
     pub(crate) obstruction: Option<String>,
     /// Set if a program has complained about the dates of a certificate.
@@ -97,9 +102,15 @@ pub(crate) struct Evidence {
     /// The rounds of final reads, and the virtual seconds that they took.
     pub(crate) final_rounds: u32,
     pub(crate) final_seconds: f64,
-    /// The number of crash points that were tried and gave a verdict.
+    /// The number of the run's crash points, if it has reached them all. In the summary of a search, the
+    /// number of the sweep's runs that have followed this seed and given a verdict.
     #[serde(default)]
     pub(crate) crash_points_tried: usize,
+    /// The work that no snapshot has saved.
+    #[serde(skip)]
+    pub(crate) work_after_point: Duration,
+    #[serde(skip)]
+    pub(crate) gaps: Arc<Gaps>,
     #[serde(skip)]
     pub(crate) trail: Arc<Trail>,
     #[serde(skip)]
@@ -140,6 +151,8 @@ pub(crate) struct FailedTries {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Gap {
     NoFault,
+    /// No fault has hit, and the file has only those for datagrams.
+    NoDatagram,
     SilentClients(Vec<u32>),
     CachedFinalReads(Vec<u32>),
     MalformedRecord {
@@ -342,6 +355,10 @@ impl fmt::Display for Gap {
             Self::OtherRun(why) | Self::MissingTests(why) => f.write_str(why),
             Self::NoFault => f.write_str(
                 "No fault hit a running server. Raise `time-limit` or --seeds, or lower `fault-interval`.",
+            ),
+            Self::NoDatagram => f.write_str(
+                "`drop` and `duplicate` affect only UDP, and no server has sent or got a datagram during one. For \
+                 TCP, list `reset`, `delay` or `partition` in `faults`.",
             ),
             Self::MalformedRecord { host, what } => {
                 write!(f, "A record of {host} cannot be read, and may be a false assertion: {what}")

@@ -16,10 +16,8 @@ use ovid_cluster::{Fault, Kind, log_uniform, micros};
 use ovid_engine::links;
 use ovid_maelstrom::nemesis;
 use ovid_maelstrom::network::Cut;
-use ovid_search::CHOSEN_CRASH;
 
 use crate::file::{Driver, System};
-use crate::watchers::crash_points;
 
 pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Fault> {
     // The run uses the seed itself.
@@ -36,10 +34,9 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
     let destructive = kinds.iter().copied().find(|kind| kind.destroys_data());
     kinds.retain(|&kind| !kind.destroys_data() || Some(kind) == destructive);
     // In one seed of three, one of the first faults is long enough for leases and sessions to expire.
-    // Such a seed has few crash points, so it is none of those whose points are tried.
+    // That leaves little time for other faults, so every third seed is certain to have none.
     let lasting = kinds.iter().copied().find(|kind| !matches!(kind, Kind::Reset | Kind::ClockSkew));
-    let long =
-        lasting.zip(Some(rng.index(2))).filter(|_| rng.below(2) == 0 && !crash_points::are_tried(seed));
+    let long = lasting.zip(Some(rng.index(2))).filter(|_| rng.below(2) == 0 && !seed.is_multiple_of(3));
     let (mut faults, mean_us) = (Vec::new(), micros(system.fault_interval));
     // A command inside a running service uses the links of that service.
     let has_links =
@@ -81,11 +78,9 @@ pub(crate) fn targets(system: &System, seed: u64, kind: Kind) -> Vec<u32> {
     servers.filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id).chain(drivers).collect()
 }
 
-pub(crate) fn at_crash_point(kind: Kind, victims: Vec<u32>, system: &System, rng: &mut Rng) -> Fault {
-    let names = listed(victims.iter().map(|&host| system.name(host)));
-    let text = format!("{} {names} at a crash point", system.fault_name(kind));
-    let drawn = draw(kind, false, system, [&victims, &[]], rng);
-    Fault { number: CHOSEN_CRASH, duration_us: 0, victims, text, ..drawn }
+pub(crate) fn describe_link(system: &System, kind: Kind, (from, to): (u32, u32)) -> String {
+    let (from, to) = (system.name(from), system.name(to));
+    if kind == Kind::Partition { format!("{from} from {to}") } else { format!("from {from} to {to}") }
 }
 
 /// Two services that exchange their addresses if they start in this order. A third depends on one of them,

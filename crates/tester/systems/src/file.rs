@@ -66,6 +66,8 @@ pub(crate) struct System {
     pub(crate) has_date: bool,
     /// Set once a run has asked for a power loss for which it was not prepared.
     pub(crate) needs_tracking: AtomicBool,
+    /// Whether the runs of a search list their gaps, for a [sweep](crate::sweep).
+    pub(crate) is_swept: bool,
     /// A hash of the file.
     pub(crate) digest: u64,
     /// For all that is printed or written about it. See [`crate::secrets`].
@@ -222,8 +224,7 @@ impl System {
             keeps_addresses: flag("keep-addresses", false)?,
             progress_timeout: Duration::from_secs(progress_timeout_s),
             longest_fault: seconds(&top, "longest-fault", TIMEOUTS)?.unwrap_or(20 * fault_interval),
-            victims_max: usize::try_from(number("victims", 1..=HOSTS_MAX, HOSTS_MAX)?)
-                .expect("a small number"),
+            victims_max: number("victims", 1..=HOSTS_MAX, HOSTS_MAX)?.try_into().expect("a small number"),
             limits: limits(&top)?,
             has_file: true,
             machine_sockets: absolute_paths(&top, MACHINE_SOCKETS)?,
@@ -246,6 +247,7 @@ impl System {
             inherits: top.get("surroundings").map_or(Ok(false), is_inherited)?,
             has_date: top.get("date").is_some(),
             needs_tracking: AtomicBool::new(false),
+            is_swept: false,
             digest,
             redaction: Redaction::default(),
         };

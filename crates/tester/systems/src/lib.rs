@@ -2,7 +2,8 @@
 //!
 //! This crate is a subject of [`ovid_search`]. It turns a file, its [`args`] and its [`folders`] into a
 //! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`] and the [`paces`] of
-//! starts, and [`watchers`] find the faults' moments.
+//! starts, and [`watchers`] find the faults' moments. Between the seeds, a [`sweep`] tries each fault in each
+//! gap between two calls.
 //!
 //! A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that
 //! outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
@@ -32,6 +33,7 @@ mod run;
 mod saved;
 mod secrets;
 mod steady;
+mod sweep;
 mod template;
 mod watchers;
 
@@ -46,7 +48,7 @@ use anyhow::ensure;
 use ovid_checkers::history::Validity;
 use ovid_engine::FixedHasher;
 use ovid_images::image;
-use ovid_search::{Reached, Scratch, Shard, digest_of_files};
+use ovid_search::{Found, Reached, Scratch, Shard, digest_of_files};
 use ovid_shell::parent;
 use ovid_suites::Catalog;
 
@@ -56,6 +58,7 @@ use self::evidence::Gap;
 use self::reports::{Outcome, Plan, Summary};
 use self::run::{Recording, Session};
 use self::steady::Steady;
+use self::sweep::{BetweenSeeds, Tally};
 
 /// `files` are the embedded files with their paths in the repository.
 pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCode> {
@@ -148,14 +151,14 @@ fn with_session<T>(
 /// Also publishes the outcome.
 fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validity> {
     let system = session.subject;
-    let (seeds, Shard { index, count }) = (args.search(system), args.shard);
+    let (seeds, Shard { index, count }) = (args.search(), args.shard);
     ensure!(seeds.own_count() > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
     let catalog = Catalog::default();
-    let summarise = |run: &Recording, crash_points| Summary::of(args, system, &catalog, run, crash_points);
+    let summarise = |run: &Recording| Summary::of(args, system, &catalog, run);
 
     let (checks, recurrence) = saved::check_all(args, session)?;
     let (mut summaries, mut runs, mut remarks) = (Vec::new(), None, Vec::new());
-    let mut reached = Reached::default();
+    let (mut reached, mut tally) = (Reached::default(), Tally::default());
     if !args.saved.replaces_seeds()
         && recurrence.as_ref().is_none_or(|it| continues_after(session, args, &it.run))
     {
@@ -164,9 +167,10 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
             if args.coverage.is_some() {
                 reached = session.measure(&recording.case)?;
             }
-            (vec![summarise(&recording, recording.crash_points_tried)], recording, repeated)
+            (vec![summarise(&recording)], recording, repeated)
         } else {
-            let found = session.search(&seeds, summarise, |run| continues_after(session, args, run))?;
+            let found;
+            (found, tally) = search(args, session, summarise)?;
             reached = found.reached;
             (found.summaries, found.shown, found.repeated)
         };
@@ -190,11 +194,11 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
             remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), &checks)?);
         }
     } else if let Some(saved::Recurrence { run, repeated, remark }) = recurrence {
-        summaries.push(summarise(&run, run.crash_points_tried));
+        summaries.push(summarise(&run));
         remarks.push(remark);
         runs = Some((run, repeated));
     }
-    let mut outcome = Outcome::new(args, system, plan(args, session), summaries, checks);
+    let mut outcome = Outcome::new(args, system, plan(args, session), summaries, checks, tally);
     outcome.steady = steady;
     outcome.coverage = Reach::new(&reached, seeds.first, parent(&args.file), args.coverage.is_some());
     if let Some((recording, repeated)) = &runs
@@ -206,6 +210,28 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     outcome.publish(args, system.redaction.clone())?;
     session.visit_breakpoints(with_breakpoint, args.for_grader);
     Ok(outcome.validity())
+}
+
+/// Runs the seeds, and the sweep between them.
+fn search(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    summarise: impl Fn(&Recording) -> Summary + Sync,
+) -> anyhow::Result<(Found<Summary, Recording>, Tally)> {
+    let seeds = args.search();
+    let mut between = BetweenSeeds::new(session, seeds.first, seeds.shard, args.crash_points);
+    let mut resume = |passed: &mut [Summary], deadline| {
+        let before = between.sweep.runs;
+        let failure =
+            between.resume(passed.iter_mut().filter_map(|it| it.lead.take()).collect(), deadline)?;
+        if let Some(last) = passed.last_mut() {
+            last.evidence.crash_points_tried += between.sweep.runs - before;
+        }
+        Ok(failure)
+    };
+    let sweep = session.subject.is_swept.then_some(&mut resume as _);
+    let found = session.search(&seeds, summarise, |run| continues_after(session, args, run), sweep)?;
+    Ok((found, between.sweep.tally()))
 }
 
 /// Finds the tests that are not flaky. With `--compare`, those that pass on Linux no longer fail their seeds.
@@ -256,8 +282,11 @@ fn run_one(
         if args.for_grader { (session.run_once(&case)?, None) } else { session.run_twice(&case)? };
     let mut difference = replay::difference(args, session.subject, &recording)
         .map(|why| why + &saved::advice(args, session.subject).unwrap_or_default());
-    if recording.crash_points_tried == 0 && args.crash_point.is_some() {
-        difference.get_or_insert_with(|| "The run has not reached the point of --crash-point.".to_owned());
+    if recording.evidence.crash_points_tried == 0 && !args.crash_point.is_empty() {
+        difference.get_or_insert_with(|| {
+            "The run has not reached the point of --crash-point, or the file does not allow its fault."
+                .to_owned()
+        });
     }
     // A violation counts in any run.
     if recording.validity != Validity::Valid {

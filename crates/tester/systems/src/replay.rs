@@ -49,14 +49,15 @@ pub(crate) fn flags(system: &System, case: &Case) -> Vec<String> {
 /// How a case differs from the plain run of its seed, as flags with their values.
 fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str, String)> {
     let time_limit_s = Some(case.time_limit_s).filter(|it| *it != system.time_limit_s);
+    let points: Vec<_> =
+        case.kept_crash_points().iter().map(|it| ("--crash-point", Some(it.to_string()))).collect();
     let flags = [
-        ("--time-limit", time_limit_s.map(|it| it.to_string())),
-        ("--crash-point", case.kept_crash_point().map(|it| it.to_string())),
         ("--only-faults", case.selection.faults.as_ref().map(ToString::to_string)),
         ("--holds", case.holds.map(|it| it.to_string())),
         ("--only-requests", case.selection.requests.as_ref().map(ToString::to_string)),
     ];
-    flags.into_iter().filter_map(|(flag, value)| Some((flag, value?)))
+    let first = [("--time-limit", time_limit_s.map(|it| it.to_string()))];
+    first.into_iter().chain(points).chain(flags).filter_map(|(flag, value)| Some((flag, value?)))
 }
 
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {

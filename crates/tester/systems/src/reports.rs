@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::mem::discriminant;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use ovid_agent::sorted::{SortedMap, SortedSet};
@@ -32,6 +33,7 @@ use crate::run::Recording;
 use crate::saved::Check;
 use crate::secrets;
 use crate::steady::Steady;
+use crate::sweep::{Lead, Tally};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Outcome {
@@ -47,6 +49,8 @@ pub(crate) struct Outcome {
     saved: Vec<Check>,
     #[serde(default, rename = "not_flaky", skip_serializing_if = "Steady::is_empty")]
     pub(crate) steady: Steady,
+    #[serde(default, skip_serializing_if = "Tally::is_empty")]
+    sweep: Tally,
     pub(crate) shown: Option<Shown>,
     #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
     images: SortedMap<String, Digests>,
@@ -94,21 +98,17 @@ pub(crate) struct Summary {
     has_violation: bool,
     #[serde(skip)]
     pub(crate) tests: PackedTests,
+    /// Until the sweep has taken it.
+    #[serde(skip)]
+    pub(crate) lead: Option<Lead>,
     /// Without its tests.
     #[serde(flatten)]
     pub(crate) evidence: Evidence,
 }
 
 impl Summary {
-    pub(crate) fn of(
-        args: &SystemArgs,
-        system: &System,
-        catalog: &Catalog,
-        run: &Recording,
-        crash_points_tried: usize,
-    ) -> Self {
-        let mut evidence = run.evidence.clone();
-        evidence.crash_points_tried = crash_points_tried;
+    pub(crate) fn of(args: &SystemArgs, system: &System, catalog: &Catalog, run: &Recording) -> Self {
+        let mut evidence = Evidence { gaps: Arc::default(), ..run.evidence.clone() };
         evidence.gap.take_if(|_| run.validity != Validity::Valid);
         let detail =
             Detail { messages: args.json.is_some() || args.junit.is_some(), order: args.json.is_some() };
@@ -127,8 +127,13 @@ impl Summary {
             sanitizers: evidence.sanitizers.text(),
             has_violation: evidence.sanitizers.is_failure() || evidence.has_false_assertion,
             tests,
+            lead: (system.is_swept && has_passed).then(|| Lead::of(run)),
             evidence,
         }
+    }
+
+    fn has_faults(&self) -> bool {
+        !self.evidence.faults_hit.is_empty() || self.evidence.crash_points_tried > 0
     }
 
     /// Only such a seed has a gap.
@@ -188,12 +193,14 @@ impl Outcome {
         plan: Plan,
         mut summaries: Vec<Summary>,
         saved: Vec<Check>,
+        sweep: Tally,
     ) -> Self {
-        let lacks_faults =
-            !plan.faults.is_empty() && summaries.iter().all(|it| it.evidence.faults_hit.is_empty());
+        let lacks_faults = !plan.faults.is_empty() && !summaries.iter().any(Summary::has_faults);
+        let needs_datagrams = system.faults().iter().all(|kind| kind.hits_datagrams());
+        let lack = if needs_datagrams { Gap::NoDatagram } else { Gap::NoFault };
         for summary in summaries.iter_mut().filter(|summary| summary.valid == Validity::Valid) {
             let gap = &mut summary.evidence.gap;
-            *gap = gap.take().or(lacks_faults.then_some(Gap::NoFault));
+            *gap = gap.take().or(lacks_faults.then(|| lack.clone()));
             if gap.is_some() {
                 summary.valid = Validity::Unknown;
             }
@@ -206,6 +213,7 @@ impl Outcome {
             summaries,
             saved,
             steady: Steady::default(),
+            sweep,
             shown: None,
             images: system.images.digests(),
             coverage: None,
@@ -240,6 +248,7 @@ impl Outcome {
             }
             all.saved.extend(shard.saved);
             all.steady.merge(&shard.steady);
+            all.sweep.merge(shard.sweep);
             all.summaries.extend(shard.summaries);
             let rank = |shown: &Shown| {
                 let is_failure = |it: &Summary| it.seed == shown.seed && it.valid == Validity::Invalid;
@@ -249,9 +258,10 @@ impl Outcome {
         }
         let numbers = listed(missing.iter().take(10).map(|index| index + 1));
         ensure!(missing.is_empty(), "these of the {} shards are missing: {numbers}", all.shard.count);
-        if all.summaries.iter().any(|summary| !summary.evidence.faults_hit.is_empty()) {
+        if all.summaries.iter().any(Summary::has_faults) {
             for summary in &mut all.summaries {
-                if summary.evidence.gap.take_if(|gap| *gap == Gap::NoFault).is_some() {
+                if summary.evidence.gap.take_if(|gap| matches!(gap, Gap::NoFault | Gap::NoDatagram)).is_some()
+                {
                     summary.valid = Validity::Valid;
                 }
             }
@@ -463,6 +473,9 @@ impl Outcome {
         };
         lines.extend(self.gaps().iter().map(|gap| format!("- {gap}")));
         lines.extend(self.evidence_table());
+        if self.validity() != Validity::Invalid {
+            lines.extend(self.sweep.list_left());
+        }
         let notes: SortedSet<_> = self.summaries.iter().flat_map(|summary| &summary.evidence.notes).collect();
         // The report of a single run has its own notes.
         let notes = notes.iter().filter(|note| !lines[0].contains(note.as_str()));
@@ -520,8 +533,7 @@ impl Outcome {
         rows.extend(
             (starts > 0 && self.summaries.len() > 1).then(|| ("starts of the cluster", starts.to_string())),
         );
-        let points = all().map(|it| it.crash_points_tried).sum::<usize>();
-        rows.extend((points > 0).then(|| ("crash points tried", points.to_string())));
+        rows.extend((!self.sweep.is_empty()).then(|| ("gaps between calls tried", self.sweep.summary())));
         let restarts = all().map(|it| it.restarts).sum::<usize>();
         rows.extend((restarts > 0).then(|| ("restarts after an exit", restarts.to_string())));
         let allowed = all().map(|it| it.allowed_failures).sum::<usize>();

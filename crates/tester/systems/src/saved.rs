@@ -4,8 +4,8 @@
 //! steps, and a [`failure`] describes each of its faults by a [trigger](crate::watchers::trigger): the steps
 //! that the fault has followed. A hold is described by its line in the [`source`], and by its [`sequel`].
 //! [`saving`] writes it in a [`format`](mod@format) for people, into a [`folder`] of the user's. Later
-//! commands [`search`] around it: each [`attempt`] injects the faults after similar steps, in another way.
-//! The result is a [`check`].
+//! commands [`search`] around it: each [`attempt`] injects the faults after similar steps, in another way,
+//! and a [`sweep`] tries the gaps around those steps. The result is a [`check`].
 //!
 //! **Invariants.**
 //! - An attempt depends only on the files and on its number, so one command repeats it.
@@ -22,6 +22,7 @@ mod saving;
 mod search;
 mod sequel;
 mod source;
+mod sweep;
 
 use std::path::{Path, PathBuf};
 
@@ -82,7 +83,7 @@ pub(crate) fn check_all(
 /// The one case that the flags name. For a saved failure without `--attempt`, that takes a search.
 pub(crate) fn chosen_case(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Case> {
     let Some(path) = &args.saved.path else {
-        return Ok(Case { crash_point: args.crash_point, ..session.case(args.seed.unwrap_or(1)) });
+        return Ok(Case { crash_points: args.crash_point.clone(), ..session.case(args.seed.unwrap_or(1)) });
     };
     let failure = load(args, session.subject, path)?;
     if let Some(number) = args.saved.attempt {

@@ -1,12 +1,12 @@
 //! Everything that follows the cluster's one stream of [`Step`]s, to find the moments of faults.
 //!
-//! A planned fault waits for the [`aim`], or for one of the [`countdowns`]. The survey of [`crash_points`]
-//! lists moments for further runs. The [`trail`] gives each step a [`label`], by which the [`trigger`] of a
-//! saved fault is described and recognised. The [`replies`] show whether the system serves again.
+//! A planned fault waits for the [`aim`], or for one of the [`countdowns`]. The survey of [`gaps`] lists
+//! moments for further runs. The [`trail`] gives each step a [`label`], by which the [`trigger`] of a saved
+//! fault is described and recognised. The [`replies`] show whether the system serves again.
 
 pub(crate) mod aim;
 pub(crate) mod countdowns;
-pub(crate) mod crash_points;
+pub(crate) mod gaps;
 pub(crate) mod label;
 pub(crate) mod replies;
 pub(crate) mod trail;
@@ -16,7 +16,7 @@ use ovid_cluster::{Step, Watcher};
 
 use self::aim::Aim;
 use self::countdowns::Countdowns;
-use self::crash_points::Survey;
+use self::gaps::Survey;
 use self::replies::Replies;
 use self::trail::Trail;
 
@@ -26,7 +26,7 @@ pub(crate) struct Watchers {
     pub(crate) aim: Option<Aim>,
     pub(crate) countdowns: Countdowns,
     pub(crate) replies: Replies,
-    /// Set from the start of the load, if the run's crash points matter.
+    /// Set from the start of the load, if the run's gaps matter.
     pub(crate) survey: Option<Survey>,
     /// Set from the start of the load, if the run may be saved or is steered by a saved failure.
     pub(crate) trail: Option<Trail>,
@@ -39,7 +39,7 @@ impl Watcher for Watchers {
 
     fn observe(&mut self, step: &Step<'_>) -> bool {
         self.replies.observe(step);
-        // There are crash points only during the time for faults.
+        // Gaps count only during the time for faults.
         let survey = self.survey.as_mut().filter(|_| self.aim.is_some());
         let moments = [
             survey.is_some_and(|survey| survey.observe(step)),

@@ -33,6 +33,7 @@ impl Context<'_> {
             let (request, groups) = match admitted {
                 Ok(admitted) => admitted,
                 Err(reply) => {
+                    self.cluster().note_refusal(&words, &reply);
                     self.cluster().reply(caller, &reply)?;
                     continue;
                 }
@@ -135,6 +136,16 @@ impl Cluster<'_> {
         Ok((request, groups))
     }
 
+    /// A wrong use is not the system's fault, so a failure after it is inconclusive.
+    fn note_refusal(&mut self, words: &[String], reply: &Reply) {
+        if reply.status == MISUSED {
+            let line: String = printable(&words.join(" "), "").chars().take(LINE_CHARS_MAX).collect();
+            let text =
+                format!("The test has used {CONTROL_PROGRAM} wrongly, which may be the cause: `{line}`.");
+            self.seen.obstruction.get_or_insert(text);
+        }
+    }
+
     /// Shows a request in the report and on the page. It is evidence only if it changes something.
     fn note_request(&mut self, host: u32, words: &[String], request: &Request, ids: &[u32]) {
         let has_effect = match request {
@@ -172,6 +183,10 @@ impl Cluster<'_> {
                 self.cut_links(Cause::Disconnection(id), links, Cut::Drop);
             }
             Request::Connect(_) => self.restore_links(Cause::Disconnection(id)),
+            Request::Delay { milliseconds, .. } => self.set_delay(id, Duration::from_millis(*milliseconds)),
+            Request::Reset(_) => {
+                self.engine.call(id, move |engine| engine.network().reset(|(from, _)| from == id));
+            }
             Request::Start(_) | Request::Partition { .. } | Request::Heal => {}
         }
         Ok(())
@@ -208,4 +223,5 @@ fn refusal(status: i32, why: &str) -> Reply {
 }
 
 const FAILED: i32 = 1;
+const LINE_CHARS_MAX: usize = 200;
 const PORT_POLL_MIN: Duration = Duration::from_millis(5);

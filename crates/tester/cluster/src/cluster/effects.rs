@@ -85,12 +85,10 @@ impl Cluster<'_> {
         for (&host, &amount_ms) in fault.victims.iter().zip(&fault.amounts_ms) {
             match fault.kind {
                 Kind::Delay => {
-                    let delay = Duration::from_millis(if is_on { amount_ms.unsigned_abs() } else { 0 });
-                    let others = self.hosts();
-                    self.engine.call((host, delay), move |engine| {
-                        let links = others.iter().filter(|&&other| other != host).map(|&other| (host, other));
-                        engine.network().change_links(links, |_, faults| faults.delay = delay);
-                    });
+                    self.set_delay(
+                        host,
+                        Duration::from_millis(if is_on { amount_ms.unsigned_abs() } else { 0 }),
+                    );
                 }
                 Kind::Reset => self.engine.call((host, is_on), move |engine| {
                     engine.network().reset(|(from, _)| is_on && from == host);
@@ -110,6 +108,15 @@ impl Cluster<'_> {
             }
             self.apply_conditions(host);
         }
+    }
+
+    /// Delays all that a host sends.
+    pub(super) fn set_delay(&mut self, host: u32, delay: Duration) {
+        let others = self.hosts();
+        self.engine.call((host, delay), move |engine| {
+            let links = others.iter().filter(|&&other| other != host).map(|&other| (host, other));
+            engine.network().change_links(links, |_, faults| faults.delay = delay);
+        });
     }
 
     /// Sets the share of the datagrams from and to its victims that a fault hits. Returns how many the faults
@@ -160,6 +167,10 @@ impl Cluster<'_> {
     /// Kills the victims. Returns those that the fault must start again.
     pub(super) fn strike(&mut self, fault: &Fault) -> anyhow::Result<Vec<u32>> {
         let stopped: Vec<_> = fault.victims.iter().copied().filter(|&host| self.is_serving(host)).collect();
+        let links = self.withheld_links(fault);
+        if !links.is_empty() {
+            self.engine.call(links.clone(), move |engine| engine.network().retract(&links));
+        }
         if fault.kind == Kind::PowerLoss {
             self.cut_shared_power(&stopped);
         }

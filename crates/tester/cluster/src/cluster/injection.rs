@@ -30,7 +30,9 @@ impl Context<'_> {
     /// Begins an active fault now, and ends it at `end`. `limit` is the end of the time for faults.
     pub async fn inject(&self, fault: &Fault, end: Time, limit: Time) -> anyhow::Result<()> {
         assert!(self.cluster().is_active(fault), "fault {} begins without being due", fault.number);
+        self.cluster().faults_in_effect += 1;
         self.apply(fault, end, limit).await?;
+        self.cluster().faults_in_effect -= 1;
         self.cluster().announce_end();
         self.cluster().deactivate(fault);
         Ok(())
@@ -40,6 +42,7 @@ impl Context<'_> {
     pub async fn crash_staggered(&self, fault: &Fault) -> anyhow::Result<()> {
         assert!(matches!(fault.kind, Kind::Kill | Kind::PowerLoss), "only a crash can be staggered");
         self.cluster().announce(fault);
+        self.cluster().faults_in_effect += 1;
         let (blueprint, stopped) = (self.blueprint(), self.cluster().strike(fault)?);
         let (early, late) = stopped.split_at(stopped.len().min(blueprint.servers.len() / 2 + 1));
         early.iter().try_for_each(|&id| self.cluster().start_after_fault(id))?;
@@ -90,6 +93,10 @@ impl Context<'_> {
                 }
                 return Ok(());
             }
+            Kind::Pause | Kind::ClientPause => {
+                self.pause(fault, end).await;
+                return Ok(());
+            }
             Kind::Terminate => self.shut_down(Some(fault), &fault.victims).await,
             Kind::Kill | Kind::PowerLoss | Kind::Wipe | Kind::ClientKill => self.cluster().strike(fault)?,
             _ => {
@@ -110,6 +117,21 @@ impl Context<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Withheld messages leave a little before their sender continues. Their replies are then ready, so the
+    /// sender does not time out on a call that it had not made when it was paused.
+    async fn pause(&self, fault: &Fault, end: Time) {
+        let links = self.cluster().withheld_links(fault);
+        self.cluster().switch(fault, true);
+        if !links.is_empty() {
+            let [parked, unparked] = [links.clone(), links.clone()];
+            self.cluster().engine.call(&links, move |engine| engine.network().park(parked.clone()));
+            self.last_until(self.now() + end.since(self.now()).saturating_sub(REPLY_TIME)).await;
+            self.cluster().engine.call(&links, move |engine| engine.network().unpark(unparked.clone()));
+        }
+        self.last_until(end).await;
+        self.cluster().switch(fault, false);
     }
 
     /// Runs the commands of a custom fault, and waits until its victim is ready again.
@@ -233,6 +255,7 @@ impl Cluster<'_> {
             self.annotate(Some(fault), &format!("{} restarts after the others", self.blueprint.name(id)));
             self.start_service(id)?;
         }
+        self.faults_in_effect -= 1;
         self.skip_backoffs();
         self.begin_recovery();
         self.deactivate(fault);
@@ -243,5 +266,6 @@ impl Cluster<'_> {
 
 /// A reply within this time after a fault may be from before it.
 const IN_FLIGHT: Duration = Duration::from_millis(100);
+const REPLY_TIME: Duration = Duration::from_millis(20);
 /// The minority restarts when the others serve, or after this time.
 const LATE_MAX: Duration = Duration::from_secs(3);

@@ -7,6 +7,7 @@ use ovid_agent::time::Time;
 use ovid_engine::{DiskUse, Engine};
 
 use super::{Cluster, News};
+use crate::fault::Fault;
 use crate::hosts;
 use crate::steps::{Action, Activity, Step, Watcher};
 
@@ -45,6 +46,7 @@ impl Cluster<'_> {
         messages: &[(u32, Vec<u8>)],
     ) {
         let previous_shape = std::mem::replace(&mut self.node(host).last_shape, shape);
+        self.last_messages = (at, host, messages.iter().map(|&(to, _)| to).collect());
         let test = &self.blueprint.test_hosts;
         let guests = if test.runs_in(host) { self.guests(host) } else { Vec::new() };
         let guests: Vec<_> = guests.into_iter().map(|(guest, _)| guest).collect();
@@ -60,10 +62,7 @@ impl Cluster<'_> {
     pub(super) fn show_step(&mut self, at: Time, host: u32, action: Action<'_>) {
         self.show_to_quorum(host, action);
         let Some(watcher) = &self.watcher else { return };
-        let is_recovering =
-            if self.recovery.has_served() { !self.recovery.is_over() } else { self.blueprint.has_clients() };
-        let step =
-            Step { at, now: self.engine.now(), host, action, may_crash: self.may_crash(host), is_recovering };
+        let step = Step { at, now: self.engine.now(), host, action, is_intact: self.is_intact() };
         self.has_changed |= watcher.borrow_mut().observe(&step);
     }
 
@@ -79,11 +78,20 @@ impl Cluster<'_> {
     }
 
     /// Beside a server that is down already, a crash could exceed `victims`.
-    fn may_crash(&self, host: u32) -> bool {
+    fn is_intact(&self) -> bool {
         let is_up = |id| self.is_idle(id) || self.is_serving(id) && self.is_running(id);
-        hosts::is_server(host)
-            && !self.is_calm()
-            && self.blueprint.server(host).crashes().next().is_some()
-            && self.blueprint.servers.iter().all(|it| is_up(it.id))
+        self.faults_in_effect == 0 && !self.is_calm() && self.blueprint.servers.iter().all(|it| is_up(it.id))
+    }
+
+    /// The links of the messages that a fault [withholds](Fault::withheld), if it begins now.
+    pub(super) fn withheld_links(&self, fault: &Fault) -> Vec<(u32, u32)> {
+        let (at, host, receivers) = &self.last_messages;
+        let is_current = *at == self.engine.now() && fault.victims.contains(host);
+        receivers
+            .iter()
+            .rev()
+            .take(if is_current { fault.withheld } else { 0 })
+            .map(|&to| (*host, to))
+            .collect()
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use ovid_stepper::net::SocketId;
 
+use super::retraction::Sent;
 use super::socket::{Pipe, Segment};
 use super::{Network, Outgoing, Timer};
 use crate::links::SPLIT_GAP;
@@ -35,6 +36,7 @@ impl Network {
         for segment in segments {
             if let Segment::Data(bytes) = &segment {
                 self.count(ends, bytes);
+                self.last_sent.push((ends, Sent::Segment(id)));
                 self.note_stream(id, "write", format_args!(r#""size":{}"#, bytes.len()), Some(bytes));
             }
             self.socket(id).pipe.on_wire.push_back((arrival, segment));

@@ -8,6 +8,7 @@ use ovid_stepper::net::{
 };
 
 use super::packets::{Datagram, Route};
+use super::retraction::Sent;
 use super::{NAME_SERVER, Network, Outgoing, Timer};
 use crate::links::Fate;
 
@@ -183,6 +184,7 @@ impl Network {
         self.count(ends, &datagram.bytes);
         let arrival = self.link(ends).carry(now);
         self.schedule(arrival, Timer::Datagram(datagram));
+        self.last_sent.push((ends, Sent::Datagram((arrival, self.sequence))));
     }
 
     pub(super) fn apply_faults(&mut self, datagram: Box<Datagram>) {

@@ -60,8 +60,8 @@ fn search(session: &Session<'_>) -> anyhow::Result<(Recording, Option<Recording>
         return Ok((recording, repeated, Vec::new()));
     }
     let seeds = Seeds { repeats_last, ..Seeds::new(first, count) };
-    let leaks = |run: &Recording, _| (run.case.seed, run.leaks().map(str::to_owned).collect::<Vec<_>>());
-    let Found { mut summaries, shown, repeated, .. } = session.search(&seeds, leaks, |_| false)?;
+    let leaks = |run: &Recording| (run.case.seed, run.leaks().map(str::to_owned).collect::<Vec<_>>());
+    let Found { mut summaries, shown, repeated, .. } = session.search(&seeds, leaks, |_| false, None)?;
     // The run that is shown has its own notes.
     summaries.pop();
     let summary = match (shown.validity, summaries.len()) {

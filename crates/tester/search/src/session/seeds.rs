@@ -1,21 +1,18 @@
-//! Runs seeds and their crash points, up to the first run that does not pass, and perhaps the other seeds
-//! after it.
+//! Runs seeds up to the first run that does not pass, and perhaps the other seeds after it. Blocks of seeds
+//! take turns with a [`Sweep`].
 
 use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use indicatif::ProgressBar;
-use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::print_note;
 use ovid_checkers::history::Validity;
 use serde::{Deserialize, Serialize};
 
 use super::measuring::Reached;
 use super::{Recorded, Session};
-use crate::case::Case;
 use crate::lock;
 use crate::progress::{is_past, progress_bar, real_now};
 use crate::subject::Subject;
@@ -29,8 +26,6 @@ pub struct Seeds {
     pub shard: Shard,
     /// The first seed that finishes after this much real time is the last.
     pub budget: Option<Duration>,
-    /// The most crash points to try in one seed.
-    pub crash_points_max: usize,
     /// Whether the run that is shown is run again if it has failed, and whether it is in any case.
     pub repeats_failure: bool,
     pub repeats_last: bool,
@@ -45,13 +40,17 @@ pub struct Shard {
 }
 
 pub struct Found<T, R> {
-    /// One for each seed that has run.
+    /// One for each seed that has run. A failure of the sweep stands for its seed.
     pub summaries: Vec<T>,
     /// The first run that has not passed, or else the last.
     pub shown: R,
     pub repeated: Option<R>,
     pub reached: Reached,
 }
+
+/// Further runs, which vary those of the seeds. It gets the summaries of all seeds that have passed so far,
+/// and the deadline of the search. It returns the first run that has not passed.
+pub type Sweep<'a, T, R> = &'a mut dyn FnMut(&mut [T], Option<Instant>) -> anyhow::Result<Option<R>>;
 
 struct Search<'a, S: Subject, F> {
     session: &'a Session<'a, S>,
@@ -60,26 +59,10 @@ struct Search<'a, S: Subject, F> {
     summarise: F,
 }
 
-/// What the crash points of one seed have shown.
-struct Crashes<S: Subject> {
-    /// The number of crash points that passed.
-    passed: usize,
-    /// The first run that did not pass. The remaining crash points were skipped.
-    failure: Option<anyhow::Result<Recorded<S>>>,
-}
-
 impl Seeds {
-    /// All of them, without a budget, crash points or a rerun.
+    /// All of them, without a budget or a rerun.
     pub fn new(first: u64, count: u32) -> Self {
-        Self {
-            first,
-            count,
-            shard: Shard::ONLY,
-            budget: None,
-            crash_points_max: 0,
-            repeats_failure: false,
-            repeats_last: false,
-        }
+        Self { first, count, shard: Shard::ONLY, budget: None, repeats_failure: false, repeats_last: false }
     }
 
     /// How many of them belong to the shard.
@@ -109,31 +92,35 @@ impl FromStr for Shard {
 }
 
 impl<S: Subject> Session<'_, S> {
-    /// `summarise` gets the run that stands for a seed, and the number of crash points that were tried in it.
     /// `continues_after` says whether the other seeds follow a failure.
     pub fn search<T: Send>(
         &self,
         seeds: &Seeds,
-        summarise: impl Fn(&Recorded<S>, usize) -> T + Sync,
+        summarise: impl Fn(&Recorded<S>) -> T + Sync,
         continues_after: impl Fn(&Recorded<S>) -> bool,
+        mut sweep: Option<Sweep<'_, T, Recorded<S>>>,
     ) -> anyhow::Result<Found<T, Recorded<S>>> {
         let (count, deadline) = (seeds.own_count(), seeds.budget.map(|budget| real_now() + budget));
         assert!(count > 0, "a search needs a seed");
         let search = Search { session: self, seeds, deadline, summarise: &summarise };
         let mut summaries = Vec::new();
         self.begin_measuring(seeds.first);
-        let (shown, repeated) = loop {
-            let (passed, last) = search.run(summaries.len()..count, true)?;
+        let (shown, repeated, is_swept) = 'search: loop {
+            let end = if sweep.is_some() { count.min(end_of_block(summaries.len())) } else { count };
+            let (passed, last) = search.run(summaries.len()..end, true)?;
             summaries.extend(passed);
-            let has_failed = last.validity != Validity::Valid && (last.is_complete || last.is_restored);
-            let is_repeated = has_failed && (seeds.repeats_failure || last.is_restored)
-                || last.is_complete && seeds.repeats_last;
-            let repeated = if is_repeated { self.repeat(&last.case)? } else { None };
-            if !self.blame_probes(&last, repeated.as_ref())?
-                && !self.blame_snapshot(&last, repeated.as_ref())?
-            {
-                summaries.push(summarise(&last, last.crash_points_tried));
-                break (last, repeated);
+            let Some((last, repeated)) = search.confirm(last)? else { continue };
+            summaries.push(summarise(&last));
+            let Some(sweep) = sweep.as_mut().filter(|_| last.validity == Validity::Valid) else {
+                break (last, repeated, false);
+            };
+            while let Some(failed) = sweep(&mut summaries, deadline)? {
+                if let Some((failed, repeated)) = search.confirm(failed)? {
+                    break 'search (failed, repeated, true);
+                }
+            }
+            if summaries.len() == count || is_past(deadline) {
+                break (last, repeated, false);
             }
         };
         if continues_after(&shown) && summaries.len() < count && !is_past(deadline) {
@@ -143,75 +130,66 @@ impl<S: Subject> Session<'_, S> {
             ));
             let (others, last) = search.run(summaries.len()..count, false)?;
             summaries.extend(others);
-            summaries.push(summarise(&last, last.crash_points_tried));
+            summaries.push(summarise(&last));
         }
         let reached = self.end_measuring(seeds.at(summaries.len() - 1));
+        if is_swept {
+            // The sweep of every shard also varies the first seed.
+            match (0..summaries.len()).find(|&place| seeds.at(place) == shown.case.seed) {
+                Some(place) => summaries[place] = summarise(&shown),
+                None => summaries.push(summarise(&shown)),
+            }
+        }
         Ok(Found { summaries, shown, repeated, reached })
     }
 }
 
-impl<S: Subject, T: Send, F: Fn(&Recorded<S>, usize) -> T + Sync> Search<'_, S, F> {
+impl<S: Subject, T: Send, F: Fn(&Recorded<S>) -> T + Sync> Search<'_, S, F> {
     /// Returns the run that has ended the search, after the summaries of those before it.
     fn run(&self, places: Range<usize>, ends_at_failure: bool) -> anyhow::Result<(Vec<T>, Recorded<S>)> {
         let (session, count) = (self.session, places.len());
         let bar = progress_bar("running seeds", count, session.settings.time_limit_s);
         let results = Mutex::new(SortedMap::new());
-        let first_failure = AtomicUsize::new(count);
         let ends_search = |offset, run: &Recorded<S>| {
-            let mut crashes =
-                self.try_crash_points(run, &bar, || first_failure.load(Ordering::Relaxed) < offset);
-            let has_passed = run.validity == Validity::Valid && crashes.failure.is_none();
-            let is_last = offset == count - 1 || is_past(self.deadline);
-            // If the search goes on, only the summary of a crash that has failed is kept.
-            let survived = crashes
-                .failure
-                .take_if(|it| !ends_at_failure && !is_last && it.as_ref().is_ok_and(|it| it.is_complete));
-            let must_end = !run.is_complete || crashes.failure.is_some() || ends_at_failure && !has_passed;
-            if must_end {
-                first_failure.fetch_min(offset, Ordering::Relaxed);
-            }
-            let shown = survived.as_ref().and_then(|it| it.as_ref().ok()).unwrap_or(run);
-            let summary = (self.summarise)(shown, shown.crash_points_tried + crashes.passed);
-            let mut results = lock(&results);
-            results.insert(offset, (summary, crashes));
+            let has_passed = run.validity == Validity::Valid;
+            let must_end = !run.is_complete || ends_at_failure && !has_passed;
+            let (summary, mut results) = ((self.summarise)(run), lock(&results));
+            results.insert(offset, summary);
             if session.settings.logs_progress && bar.is_hidden() && !must_end {
                 let result = if has_passed { "shows no violation" } else { "does not pass" };
-                let done = places.start + results.len();
-                print_note(&format!("seed {} {result} ({done} of {})", run.case.seed, places.end));
+                let (done, all) = (places.start + results.len(), self.seeds.own_count());
+                print_note(&format!("seed {} {result} ({done} of {all})", run.case.seed));
             }
-            must_end || is_last
+            must_end || offset == count - 1 || is_past(self.deadline)
         };
         let case = |offset: usize| session.case(self.seeds.at(places.start + offset));
         let found = session.first_of(count, case, ends_search, &bar)?;
         let (last, recording) = found.expect("the last run ends the search");
-        let mut results = std::mem::take(&mut *lock(&results));
-        let (_, crashes) = results.remove(&last).expect("each run has left its result");
-        let mut recording = crashes.failure.unwrap_or(Ok(recording))?;
-        recording.crash_points_tried += crashes.passed;
-        Ok((results.into_values().take(last).map(|(summary, _)| summary).collect(), recording))
+        let results = std::mem::take(&mut *lock(&results));
+        Ok((results.into_values().take(last).collect(), recording))
     }
 
-    /// Repeats a run that has passed with a crash at each of its best points, until one fails.
-    fn try_crash_points(
-        &self,
-        run: &Recorded<S>,
-        bar: &ProgressBar,
-        is_obsolete: impl Fn() -> bool,
-    ) -> Crashes<S> {
-        let mut passed = 0;
-        // In the order of time, each run continues from the snapshot of the one before.
-        let points: SortedSet<_> = run.crash_points.iter().take(self.seeds.crash_points_max).collect();
-        for &point in points {
-            if run.validity != Validity::Valid || is_obsolete() {
-                break;
-            }
-            match self.session.run_here(&Case { crash_point: Some(point), ..run.case.clone() }, bar) {
-                Ok(crashed) if crashed.validity == Validity::Valid => passed += crashed.crash_points_tried,
-                // A shortened load can fail in ways that prove nothing, such as too few successes.
-                Ok(crashed) if crashed.symptom.is_none() && crashed.is_complete && !crashed.is_aborted() => {}
-                failure => return Crashes { passed, failure: Some(failure) },
-            }
-        }
-        Crashes { passed, failure: None }
+    /// Adds the rerun, if the run needs one. Returns `None` if only probes or a snapshot have made it fail.
+    fn confirm(&self, run: Recorded<S>) -> anyhow::Result<Option<Confirmed<S>>> {
+        let (session, seeds) = (self.session, self.seeds);
+        let has_failed = run.validity != Validity::Valid && (run.is_complete || run.is_restored);
+        let is_repeated =
+            has_failed && (seeds.repeats_failure || run.is_restored) || run.is_complete && seeds.repeats_last;
+        let repeated = if is_repeated { session.repeat(&run.case)? } else { None };
+        let is_void = session.blame_probes(&run, repeated.as_ref())?
+            || session.blame_snapshot(&run, repeated.as_ref())?;
+        Ok((!is_void).then_some((run, repeated)))
+    }
+}
+
+type Confirmed<S> = (Recorded<S>, Option<Recorded<S>>);
+
+/// The number of seeds before the next turn of the sweep. The first comes early, because it finds the most.
+/// Later blocks are longer, to keep many threads busy.
+fn end_of_block(done: usize) -> usize {
+    match done {
+        ..3 => 3,
+        3..10 => 10,
+        _ => (done / 30 + 1) * 30,
     }
 }

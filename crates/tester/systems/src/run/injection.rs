@@ -1,7 +1,7 @@
 //! The tasks that decide when the planned faults begin and end. Faults of different kinds overlap, and all
 //! but a long one end by the time limit.
 
-mod chosen_crash;
+mod chosen;
 mod triggered;
 
 use std::sync::Arc;
@@ -11,12 +11,13 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_cluster::hosts::{self, CHECKER};
 use ovid_cluster::{Cluster, FOREVER, Fault, Kind};
+use ovid_search::{CHOSEN_CRASH, CrashPoint};
 
 use super::Tester;
 use crate::attempt::Attempt;
 use crate::watchers::aim::Aim;
 use crate::watchers::countdowns::{Countdown, Counted};
-use crate::watchers::crash_points::{self, Survey};
+use crate::watchers::gaps::Survey;
 use crate::watchers::trail::Trail;
 
 /// The faults of a run that its selection keeps.
@@ -25,7 +26,7 @@ pub(super) struct Schedule {
     /// The time of the first fault, whether or not that is kept.
     pub(super) first_us: u64,
     pub(super) time_limit: Duration,
-    pub(super) crash_point: Option<u64>,
+    pub(super) crash_points: Vec<CrashPoint>,
     /// Replaces the planned faults, other than skewed clocks.
     pub(super) attempt: Option<Arc<Attempt>>,
     /// Whether the run only looks for a failure, and is not shown if it has none.
@@ -45,6 +46,8 @@ impl Tester<'_> {
         };
         self.wait(limit, is_over).await;
         self.watchers().aim = None;
+        let is_chosen = |&(number, _): &(u64, Kind)| number == CHOSEN_CRASH;
+        self.wait(FOREVER, |cluster| !cluster.active_faults().iter().any(is_chosen)).await;
         if let Some((fault, end)) = long {
             self.wait(end, |cluster| is_over(cluster) || !cluster.active_faults().contains(&fault)).await;
         }
@@ -70,11 +73,12 @@ impl Tester<'_> {
         let has_faults = !self.system.faults().is_empty();
         let aim = Aim::new(self.now(), self.system.fault_interval, rng);
         self.watchers().aim = has_faults.then_some(aim);
-        if crash_points::are_tried(self.seed) || schedule.crash_point.is_some() {
-            self.watchers().survey = Some(Survey::new(origin, schedule.crash_point));
+        let points = &schedule.crash_points;
+        if self.system.is_swept && schedule.is_one_of_many || !points.is_empty() {
+            self.watchers().survey = Some(Survey::new(self.system, self.seed, origin, points));
         }
-        if let Some(point) = schedule.crash_point {
-            self.spawn(self.clone().crash_at(point, schedule.is_one_of_many));
+        if !points.is_empty() {
+            self.spawn(self.clone().inject_chosen(limit, schedule.is_one_of_many));
         }
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
             let [start, due] = [fault.at_us - fault.gap_us, fault.at_us]
@@ -83,6 +87,9 @@ impl Tester<'_> {
                 break;
             }
             self.wait(start, is_over).await;
+            if self.has_chosen_fault() {
+                break;
+            }
             if due.max(self.now()) < self.cluster().calm_until() {
                 continue;
             }
@@ -122,13 +129,17 @@ impl Tester<'_> {
             self.await_crash_point(&fault, is_on_target, limit).await;
         }
         let is_too_late = is_custom && self.now() >= limit || !is_on_target && due >= limit;
-        if is_rested && !self.cluster().is_calm() && !is_too_late {
+        if is_rested && !self.cluster().is_calm() && !is_too_late && !self.has_chosen_fault() {
             let keeps_duration = fault.kind == Kind::ClientPause && !fault.is_long;
             let end = if keeps_duration { limit.min(end + self.now().since(planned)) } else { end };
             return self.inject(&fault, end, limit).await;
         }
         self.cluster().deactivate(&fault);
         Ok(())
+    }
+
+    fn has_chosen_fault(&self) -> bool {
+        self.log().crash_points_tried > 0
     }
 
     /// Lets the system [recover](ovid_cluster::Recovery) from the last fault and serve for a while. Returns

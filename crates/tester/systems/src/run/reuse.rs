@@ -22,7 +22,6 @@ use ovid_search::{Agent, Case, Trial};
 
 use crate::file::System;
 use crate::paces;
-use crate::watchers::crash_points;
 
 /// Everything that decides how the servers start.
 #[derive(PartialEq)]
@@ -103,12 +102,11 @@ fn restore_or_create<'a>(system: &'a System, trial: &Trial<'_>, start: Start) ->
 /// Whether other runs are likely to have the start of this case. A snapshot is too costly to take otherwise.
 fn is_start_needed_again(system: &System, case: &Case) -> bool {
     let seeds = paces::seeds_of_start(system, case.seed);
-    let may_crash = system.servers.iter().any(|it| it.crashes().next().is_some());
     let is_variation = case.steering.is_some()
-        || case.crash_point.is_some()
+        || !case.crash_points.is_empty()
         || case.selection.requests.is_some()
         || case.selection.faults.is_some() && !case.selection.omits_all_faults();
-    seeds.end.wrapping_sub(seeds.start) > 1 || may_crash && crash_points::are_tried(case.seed) || is_variation
+    seeds.end.wrapping_sub(seeds.start) > 1 || is_variation
 }
 
 fn watch_pace(journal: &Journal, system: &System, trial: &Trial<'_>) {

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
@@ -83,18 +82,19 @@ pub(super) fn record(
     stages.count_traffic();
     let debugging = stages.end_visit(&trial)?;
     let mut threads = stages.inspect_threads()?;
-    let work = stages.work().saturating_sub(stages.start_work);
+    let whole_work = stages.work();
+    let work = whole_work.saturating_sub(stages.start_work);
     stages.finish()?;
     let mut seen = std::mem::take(&mut stages.tester.cluster().seen);
     if system.has_test() {
         let commands = &stages.tester.log().commands;
         std::fs::write(trial.folder.join(COMMANDS), commands).context("cannot write the history")?;
     }
-    let evidence = stages.evidence(&mut seen);
+    let mut evidence = stages.evidence(&mut seen);
+    stages.note_gaps(&mut evidence, whole_work);
     if let Some(test) = evidence.failed_tests().next() {
         threads.narrow_to_test(|hold| is_hold_of(test, &evidence.tests, hold));
     }
-    let (crash_points_tried, crash_points) = stages.crash_points();
     let Stages { executor, tester, tape, notes, workload, began, symptom, now, .. } = stages;
     let report = verdict::judge(system, tester.seed, workload.as_ref(), &tape, &evidence);
     let mut recording = Recording::new(trial.case, tape, notes, evidence, trial.folder.to_owned(), &report);
@@ -106,10 +106,11 @@ pub(super) fn record(
     // Without requests and faults there is nothing to shrink.
     recording.symptom = recording.symptom.take().filter(|_| began.is_some()).map(|it| symptom.unwrap_or(it));
     (recording.threads, recording.debugging) = (threads, debugging);
-    (recording.crash_points_tried, recording.crash_points) = (crash_points_tried, crash_points);
     (recording.is_restored, recording.work) = (is_restored, work);
     recording.began = began.unwrap_or(now);
     seen.faults.iter_mut().for_each(|(_, at)| *at = recording.began.max(*at));
+    // The faults at crash points share their number.
+    seen.faults.dedup_by_key(|&mut (number, _)| number);
     recording.happened.faults = seen.faults;
     recording.happened.requests = workload.map(|run| run.happened().requests).unwrap_or_default();
     recording.happened.requests.append(&mut tester.log().requests);
@@ -143,8 +144,8 @@ impl<'a> Stages<'a> {
         let tester = Tester::new(executor.context.clone(), system, trial);
         tester.skew_clocks(&skews);
         tester.spawn(tester.clone().boot());
-        let (crash_point, is_one_of_many) = (case.kept_crash_point(), trial.has_successors);
-        let schedule = Schedule { faults, first_us, time_limit, crash_point, attempt, is_one_of_many };
+        let (crash_points, is_one_of_many) = (case.kept_crash_points().to_vec(), trial.has_successors);
+        let schedule = Schedule { faults, first_us, time_limit, crash_points, attempt, is_one_of_many };
         Ok(Self {
             system,
             executor,
@@ -406,19 +407,16 @@ impl<'a> Stages<'a> {
         evidence
     }
 
-    /// The number of crash points at which the run has crashed, and those that further runs may try.
-    fn crash_points(&self) -> (usize, Vec<u64>) {
-        let Some(survey) = self.tester.watchers().survey.take() else { return (0, Vec::new()) };
-        let is_whole = self.case.crash_point.is_none() && self.case.selection.faults.is_none();
-        // Without a snapshot, each point would cost as much as a seed.
-        let has_more = is_whole && self.tester.cluster().engine.is_saved();
-        // Only the runs of such a test all last until the time limit.
-        let favours_late = self.system.has_test() && self.system.has_final_checks();
-        let tried = usize::from(survey.reached.is_some());
-        (
-            tried,
-            if has_more { survey.ranking(favours_late, &mut Rng::new(self.case.seed)) } else { Vec::new() },
-        )
+    /// Adds what the sweep needs. `work` is that of the whole run.
+    fn note_gaps(&self, evidence: &mut Evidence, work: Duration) {
+        let Some(survey) = self.tester.watchers().survey.take() else { return };
+        evidence.gaps = survey.gaps.into();
+        let (log, is_saved) = (self.tester.log(), self.tester.cluster().engine.is_saved());
+        let has_reached_all = log.crash_points_tried == self.case.kept_crash_points().len();
+        // A fault for datagrams may have met none.
+        let has_hit = !evidence.faults_hit.is_empty();
+        evidence.crash_points_tried = if has_reached_all && has_hit { log.crash_points_tried } else { 0 };
+        evidence.work_after_point = if is_saved { work.saturating_sub(log.work_at_point) } else { work };
     }
 }
 

@@ -110,7 +110,7 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
             faults: None,
         },
         holds: saved.holds.filter(|&count| count == 0 && failure.hold.is_none()).or(base.holds),
-        crash_point: None,
+        crash_points: Vec::new(),
         steering: Some(Arc::new(attempt)),
     }
 }

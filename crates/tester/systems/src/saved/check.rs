@@ -6,13 +6,14 @@ use ovid_agent::text::plural;
 use ovid_checkers::history::Validity;
 use serde::{Deserialize, Serialize};
 
-use super::failure::Failure;
+use super::failure::{Failure, finding, symptom_of};
 use super::search::{Found, Verdict};
 use super::source::SavedHold;
+use super::sweep::Swept;
 use crate::attempt::{Attempt, SavedFault};
 use crate::file::System;
 use crate::junit;
-use crate::run::Session;
+use crate::run::{Recording, Session};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Check {
@@ -31,21 +32,20 @@ pub(crate) struct Check {
 impl Check {
     pub(super) fn of(session: &Session<'_>, failure: &Failure, found: &Found) -> Self {
         let (valid, message) = match &found.failed {
-            Some(run) => {
-                let how = if found.runs.contains(&Verdict::Recurred) {
-                    "still fails"
-                } else {
-                    "fails in another way"
-                };
+            Some(run) if run.validity == Validity::Invalid => {
+                let how = if is_same(session, failure, run) { "still fails" } else { "fails in another way" };
                 let which = match Attempt::of(&run.case) {
-                    Some(attempt) => format!("attempt {}", attempt.number),
-                    None if run.hash == failure.hash.run() => "the saved run".to_owned(),
-                    None => "the saved seed".to_owned(),
+                    Some(attempt) => format!("in attempt {}", attempt.number),
+                    None if run.hash == failure.hash.run() => "in the saved run".to_owned(),
+                    None if found.runs.len() == 1 => "in the saved seed".to_owned(),
+                    None if !run.case.crash_points.is_empty() => "with a fault in another gap".to_owned(),
+                    None => format!("in seed {}", run.case.seed),
                 };
-                (Validity::Invalid, format!("{how}, in {which}"))
+                (Validity::Invalid, format!("{how}, {which}"))
             }
-            None if session.is_stopped() => (Validity::Unknown, "the search was interrupted".to_owned()),
-            None => match assess(session.subject, failure, &found.runs) {
+            _ if session.is_stopped() => (Validity::Unknown, "the search was interrupted".to_owned()),
+            Some(_) => (Validity::Unknown, "a run has no verdict".to_owned()),
+            None => match assess(session.subject, failure, found) {
                 Ok(evidence) => (Validity::Valid, evidence),
                 Err(doubt) => (Validity::Unknown, doubt),
             },
@@ -53,7 +53,7 @@ impl Check {
         Self {
             file: failure.path.display().to_string(),
             valid,
-            runs: found.runs.len(),
+            runs: found.runs.len() + found.sweep.runs + found.seeds,
             message,
             replay: None,
             is_ignored: false,
@@ -121,10 +121,9 @@ impl Check {
 }
 
 /// Says what runs without a failure have shown, or why they have shown nothing.
-fn assess(system: &System, failure: &Failure, runs: &[Verdict]) -> Result<String, String> {
-    if let Some(number) =
-        runs.iter().position(|it| matches!(it, Verdict::Unfinished | Verdict::FailedOtherwise))
-    {
+fn assess(system: &System, failure: &Failure, found: &Found) -> Result<String, String> {
+    let runs = &found.runs;
+    if let Some(number) = runs.iter().position(|it| *it == Verdict::Unfinished) {
         return Err(format!(
             "a run has no verdict; to see why, pass this file to --saved, with --attempt {number}"
         ));
@@ -154,10 +153,30 @@ fn assess(system: &System, failure: &Failure, runs: &[Verdict]) -> Result<String
         Some((count, _)) => format!("no failure in {all}; each trigger has fired in at least {count}"),
         None => format!("no failure in {all}; it has no fault or hold to aim"),
     };
-    if failure.is_weak {
-        return Err(format!("no failure in {all}, but the attempts missed it even before any edit\n{WEAK}"));
+    let Swept { runs: tries, passed, left } = found.sweep;
+    let mut lines = vec![evidence];
+    if tries > 0 {
+        let left = if left == 0 { String::new() } else { format!(", and left some untried in {left} more") };
+        let (tries, gaps) = (plural(tries, "more run"), plural(passed, "gap"));
+        lines.push(format!("{tries} tried its kinds of faults in {gaps} between calls{left}"));
     }
-    Ok(evidence)
+    if found.seeds > 0 {
+        lines.push(format!(
+            "{} passed too; only seeds can check this fix, since the attempts missed the failure before any edit",
+            plural(found.seeds, "seed")
+        ));
+    }
+    Ok(lines.join("\n"))
+}
+
+/// A symptom has no numbers, but "charged 0 times" is another failure than "charged 2 times".
+fn is_same(session: &Session<'_>, failure: &Failure, run: &Recording) -> bool {
+    let zeros = |text: &str| {
+        let numbers = text.split_whitespace().filter_map(|word| word.parse::<i64>().ok());
+        numbers.filter(|&number| number == 0).count()
+    };
+    symptom_of(session.subject, run).as_ref() == Some(&failure.symptom)
+        && (failure.finding.is_empty() || zeros(&failure.finding) == zeros(&finding(session, run)))
 }
 
 fn describe(system: &System, SavedFault { fault, trigger, .. }: &SavedFault) -> String {
@@ -169,5 +188,3 @@ fn describe(system: &System, SavedFault { fault, trigger, .. }: &SavedFault) -> 
 const IGNORED: &str = "\nThe file is provisional, so this does not count. To keep it as a test, add it to Git or \
                        remove `provisional = true`.";
 const OBSOLETE: &str = "Make the test reach that code again, or delete the file if the code is gone.";
-pub(super) const WEAK: &str =
-    "Check the fix with many more seeds than the failure took, and then remove `weak = true` from the file.";

@@ -38,8 +38,9 @@ pub(crate) struct Failure {
     /// See [`sequel`](super::sequel).
     pub(super) sequel: Vec<SavedHold>,
     pub(super) attempts: u64,
-    /// Whether the attempts have missed the failure even in the program that had it.
-    pub(super) is_weak: bool,
+    /// If the attempts have missed the failure even in the program that had it, only so many seeds can make a
+    /// fix believable.
+    pub(super) seeds: u64,
 }
 
 /// What `ovid test` was given.
@@ -73,15 +74,12 @@ impl Failure {
             faults::plan(system, run.case.seed, Duration::from_secs(session.settings.time_limit_s));
         skews.retain(|it| it.kind == Kind::ClockSkew && run.case.selection.keeps_fault(it.number));
         let skews = skews.into_iter().map(|fault| SavedFault { fault, is_staggered: false, trigger: None });
-        // A crash point ends the other faults.
-        let end = onsets.iter().find(|it| it.fault.number == CHOSEN_CRASH).map(|it| it.at);
         let others = onsets.iter().map(|onset| {
             let Onset { at, fault, .. } = onset;
-            let duration_us = fault.duration_us.min(end.map_or(u64::MAX, |end| micros(end.since(*at))));
             let victims = if fault.kind.cuts_links() { Vec::new() } else { fault.victims.clone() };
             SavedFault {
-                fault: Fault { at_us: micros(at.since(run.began)), duration_us, victims, ..fault.clone() },
-                is_staggered: fault.number == CHOSEN_CRASH,
+                fault: Fault { at_us: micros(at.since(run.began)), victims, ..fault.clone() },
+                is_staggered: fault.number == CHOSEN_CRASH && fault.victims.len() > 1,
                 trigger: trigger(onset, unshrunk),
             }
         });
@@ -98,7 +96,7 @@ impl Failure {
             hold: last_hold.map(|hold| SavedHold::at(system, &hold.place)),
             sequel: Vec::new(),
             attempts: ATTEMPTS,
-            is_weak: false,
+            seeds: 0,
         }
     }
 
@@ -133,7 +131,7 @@ pub(super) fn symptom_of(system: &System, run: &Recording) -> Option<String> {
 }
 
 /// The first line of the first finding, and the last line of the output that it quotes.
-fn finding(session: &Session<'_>, recording: &Recording) -> String {
+pub(super) fn finding(session: &Session<'_>, recording: &Recording) -> String {
     let findings = session.subject.report(recording).findings;
     let text = redacted(session.subject, recording, findings.first().map_or("", |it| &it.what));
     let mut lines = text.lines().map(str::trim);

@@ -30,8 +30,11 @@ use crate::watchers::trail::{FAULTS_MAX, STEPS_MAX};
 use crate::watchers::trigger::Trigger;
 
 pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) -> String {
-    // Only `hold.then` is new in version 2, so colleagues with 0.6.0 can read the other files.
-    let version = if failure.sequel.is_empty() { 1 } else { VERSION };
+    // A file has the lowest version that has its keys, so that colleagues with an earlier ovid can read it.
+    let is_swept =
+        !failure.case.crash_points.is_empty() || failure.faults.iter().any(|it| it.fault.withheld > 0);
+    let version =
+        if is_swept || failure.seeds > 0 { VERSION } else { 1 + u64::from(!failure.sequel.is_empty()) };
     let mut lines = vec![HEADER.to_owned(), format!("version = {version}")];
     lines.push(match &failure.owner {
         Owner::System(name) => format!("system = {}", string(name)),
@@ -41,7 +44,7 @@ pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) ->
     lines.push(format!("finding = {}", string(&failure.finding)));
     lines.push(format!("symptom = {}", string(&failure.symptom)));
     lines.push(format!("attempts = {}", failure.attempts));
-    lines.extend(failure.is_weak.then(|| "weak = true".to_owned()));
+    lines.extend((failure.seeds > 0).then(|| format!("seeds = {}", failure.seeds)));
     lines.extend(is_provisional.then(|| "provisional = true".to_owned()));
     lines.extend(failure.faults.iter().flat_map(|saved| write_fault(system, saved)));
     if let Some(hold) = &failure.hold {
@@ -52,11 +55,12 @@ pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) ->
             lines.push(format!("lines = {}", list(saved.lines.iter().map(|line| string(line)))));
         }
     }
-    let Case { seed, time_limit_s, selection, holds, crash_point, .. } = &failure.case;
+    let Case { seed, time_limit_s, selection, holds, crash_points, .. } = &failure.case;
     // TOML's integers have 63 bits.
     let seed = if i64::try_from(*seed).is_ok() { seed.to_string() } else { format!("\"{seed}\"") };
     lines.push(format!("\n[run]\nseed = {seed}\ntime-limit = {time_limit_s}"));
-    lines.extend(crash_point.map(|point| format!("crash-point = {point}")));
+    let points = list(crash_points.iter().map(|it| string(&it.to_string())));
+    lines.extend((!crash_points.is_empty()).then(|| format!("crash-point = {points}")));
     lines.extend(selection.faults.iter().map(|numbers| format!("only-faults = \"{numbers}\"")));
     lines.extend(selection.requests.iter().map(|numbers| format!("only-requests = \"{numbers}\"")));
     lines.extend(holds.map(|count| format!("holds = {count}")));
@@ -101,7 +105,7 @@ pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failur
             faults: optional(&run, "only-faults")?,
         },
         holds: optional(&run, "holds")?,
-        crash_point: optional(&run, "crash-point")?,
+        crash_points: items(&run, "crash-point").map(parsed).collect::<Result<_, _>>()?,
         steering: None,
     };
     let mut faults = Vec::<SavedFault>::new();
@@ -130,7 +134,12 @@ pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failur
             .map(|it| read_line(system, &it.table(&LINE_KEYS, |_| None)?))
             .collect::<Result<_, _>>()?,
         attempts: required(&top, "attempts")?.integer(1..=ATTEMPTS_MAX)?,
-        is_weak: flag(&top, "weak")?,
+        seeds: match top.get("seeds") {
+            Some(item) => item.integer(0..=ATTEMPTS_MAX)?,
+            // Versions 1 and 2 only say that the attempts are not enough.
+            None if flag(&top, "weak")? => SEEDS_OF_WEAK,
+            None => 0,
+        },
     })
 }
 
@@ -155,6 +164,7 @@ fn write_fault(system: &System, SavedFault { fault, is_staggered, trigger }: &Sa
     let flags =
         [("refuses", fault.cut == Cut::Reject), ("long", fault.is_long), ("staggered", *is_staggered)];
     lines.extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(key, _)| format!("{key} = true")));
+    lines.extend((fault.withheld > 0).then(|| format!("withheld = {}", fault.withheld)));
     lines.push(format!("at = {}\nduration = {}", seconds(fault.at_us), seconds(fault.duration_us)));
     if let Some(Trigger { host, steps, ordinal, delay }) = trigger {
         lines.push(format!("host = {}\nafter = [", name(*host)));
@@ -177,6 +187,7 @@ fn read_fault(system: &System, seed: u64, table: &Table<'_>) -> Result<SavedFaul
         duration_us: micros(duration(required(table, "duration")?)?),
         is_long: flag(table, "long")?,
         cut: if flag(table, "refuses")? && kind == Kind::Partition { Cut::Reject } else { Cut::Drop },
+        withheld: optional(table, "withheld")?.unwrap_or(0),
         seed: optional(table, "seed")?.unwrap_or(0),
         ..Fault::empty(kind)
     };
@@ -312,10 +323,11 @@ fn list(values: impl IntoIterator<Item: Display>) -> String {
     format!("[{}]", values.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", "))
 }
 
-const VERSION: u64 = 2;
+const VERSION: u64 = 3;
+const SEEDS_OF_WEAK: u64 = 100;
 const HEADER: &str =
     "# A failure that `ovid test` has found, and runs before its seeds. Keep it in version control.";
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 13] = [
     "version",
     "system",
     "command",
@@ -323,6 +335,7 @@ const KEYS: [&str; 12] = [
     "finding",
     "symptom",
     "attempts",
+    "seeds",
     "weak",
     "provisional",
     "faults",
@@ -332,7 +345,7 @@ const KEYS: [&str; 12] = [
 const LINE_KEYS: [&str; 2] = ["place", "lines"];
 const RUN_KEYS: [&str; 7] =
     ["seed", "time-limit", "crash-point", "only-faults", "only-requests", "holds", "hash"];
-const FAULT_KEYS: [&str; 15] = [
+const FAULT_KEYS: [&str; 16] = [
     "kind",
     "victims",
     "links",
@@ -342,6 +355,7 @@ const FAULT_KEYS: [&str; 15] = [
     "refuses",
     "long",
     "staggered",
+    "withheld",
     "at",
     "duration",
     "host",

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use ovid_checkers::history::Validity;
 
-use super::check::WEAK;
 use super::search::{may_lack_data, refine};
 use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode, sequel};
 use crate::args::SystemArgs;
@@ -58,13 +57,15 @@ fn save(
     if path.exists() {
         return Ok(known(&path));
     }
-    let mut failure = match shrunk.map(|it| refine(session, it)).transpose()? {
-        Some(shrunk) if !shrunk.is_weak => shrunk,
+    let seeds_taken = original.case.seed.wrapping_sub(args.seed.unwrap_or(1)).saturating_add(1);
+    let refine = |failure| refine(session, failure, seeds_taken.min(args.seed_count().into()));
+    let mut failure = match shrunk.map(refine).transpose()? {
+        Some(shrunk) if shrunk.seeds == 0 => shrunk,
         // Under the whole load, the failure may need the faults that shrinking has dropped.
-        Some(shrunk) => Some(refine(session, original)?)
-            .filter(|it| !it.is_weak || !shrunk.has_triggers())
-            .unwrap_or(shrunk),
-        None => refine(session, original)?,
+        Some(shrunk) => {
+            Some(refine(original)?).filter(|it| it.seeds == 0 || !shrunk.has_triggers()).unwrap_or(shrunk)
+        }
+        None => refine(original)?,
     };
     failure.sequel = sequel::find(session, &failure)?;
     // Another shard may have saved it meanwhile.
@@ -79,8 +80,11 @@ fn save(
         anyhow::bail!("{error:#}. Copy {} there", copy.display());
     }
     let line = format!("Saved as {}. Commit it: later searches run it first.", path.display());
-    if failure.is_weak {
-        return Ok(format!("{line}\nNo similar run has failed, so the file cannot confirm a fix. {WEAK}"));
+    if failure.seeds > 0 {
+        let seeds = failure.seeds;
+        return Ok(format!(
+            "{line}\nNo similar run has failed, so the file checks a fix with {seeds} seeds."
+        ));
     }
     Ok(line)
 }

@@ -10,13 +10,18 @@ use ovid_suites::Outcome;
 
 use super::attempt::{self, is_near_replay};
 use super::failure::{ATTEMPTS, Failure, numbered, symptom_of};
+use super::sweep::{self, Swept};
+use crate::args::saved::ATTEMPTS_MAX;
 use crate::run::{Recording, Session};
 
 pub(crate) struct Found {
-    /// The first run with the saved symptom, or else the first that has failed in another way.
+    /// The first run that has failed, perhaps in another way.
     pub(crate) failed: Option<Recording>,
-    /// From the saved seed on.
+    /// From the saved seed on, without those of the sweep.
     pub(super) runs: Vec<Verdict>,
+    pub(super) sweep: Swept,
+    /// The further seeds that have passed.
+    pub(super) seeds: usize,
 }
 
 impl Found {
@@ -40,26 +45,56 @@ pub(super) enum Verdict {
     Unfinished,
 }
 
-/// Runs the saved seed, and then so many attempts, or as many as the failure asks for.
+/// Runs the saved seed and one attempt of each style, and sweeps the failure's work. The other attempts follow:
+/// so many in all, or as many as the failure asks for. Its seeds come last.
 pub(crate) fn search_around(
     session: &Session<'_>,
     failure: &Failure,
     attempts: Option<u64>,
 ) -> anyhow::Result<Found> {
     let numbers: Vec<_> = (0..=attempts.unwrap_or(failure.attempts)).collect();
-    let mut found = run(session, failure, &numbers, &mut Budget::unlimited(), CHECKING)?;
-    let other = found.runs.iter().position(|it| *it == Verdict::FailedOtherwise);
-    if let Some(place) = other.filter(|_| found.failed.is_none()) {
-        let again = session.run_once(&attempt::case(session, failure, numbers[place]))?;
-        found.failed = Some(again).filter(|it| it.validity == Validity::Invalid);
+    let (first, others) = numbers.split_at(numbers.len().min(FIRST_RUNS));
+    let mut found = run(session, failure, first, &mut Budget::unlimited(), CHECKING)?;
+    let has_ended = |found: &Found| found.failed.is_some() || found.runs.contains(&Verdict::Unfinished);
+    if !has_ended(&found) {
+        (found.failed, found.sweep) = sweep::around(session, failure)?;
+    }
+    if !has_ended(&found) {
+        let Found { failed, runs, .. } = run(session, failure, others, &mut Budget::unlimited(), CHECKING)?;
+        found.failed = failed;
+        found.runs.extend(runs);
+    }
+    if !has_ended(&found) {
+        (found.seeds, found.failed) = sample_seeds(session, failure)?;
     }
     Ok(found)
+}
+
+/// Runs the seeds after the saved one. Returns how many have passed, and the first that has not.
+fn sample_seeds(session: &Session<'_>, failure: &Failure) -> anyhow::Result<(usize, Option<Recording>)> {
+    let count = usize::try_from(failure.seeds)?;
+    let bar = progress_bar("running seeds for a saved failure", count, session.settings.time_limit_s);
+    let case = |place| session.case(failure.case.seed.wrapping_add(1 + place as u64));
+    let failed = session.first_of(count, case, |_, run| run.validity != Validity::Valid, &bar)?;
+    Ok(failed.map_or((count, None), |(place, run)| (place, Some(run))))
 }
 
 /// Drops the triggers that the failure does not need, and fits its attempts to how often they fail.
 ///
 /// Shrinking cannot drop a fault that has only shifted the timing, but a trigger finds its moment without it.
-pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Result<Failure> {
+/// `seeds_taken` is the number of seeds in which the search has found it.
+pub(super) fn refine(
+    session: &Session<'_>,
+    mut failure: Failure,
+    seeds_taken: u64,
+) -> anyhow::Result<Failure> {
+    // The sweep has found it without any planned fault, and so can find it again.
+    if failure.case.kept_crash_points().len() == failure.faults.len()
+        && failure.hold.is_none()
+        && failure.has_triggers()
+    {
+        return Ok(Failure { attempts: FIRST_RUNS as u64 - 1, ..failure });
+    }
     let numbers: Vec<_> = (1..).filter(|&it| !is_near_replay(&failure, it)).take(SAMPLES_MAX).collect();
     let mut budget = Budget::new(session.settings.shrink_limit);
     for smaller in reductions(&failure) {
@@ -86,7 +121,8 @@ pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Res
     let is_certain = !failure.has_triggers() && runs == failures && runs == FAILURES_SAMPLED;
     let least = if is_certain { MARGIN } else { ATTEMPTS };
     failure.attempts = (MARGIN * runs / failures.max(1)).clamp(least, 5 * ATTEMPTS);
-    failure.is_weak = failures == 0;
+    failure.seeds =
+        if failures == 0 { (SEEDS_MARGIN * seeds_taken).clamp(SEEDS_MIN, ATTEMPTS_MAX) } else { 0 };
     Ok(failure)
 }
 
@@ -136,7 +172,7 @@ fn sample(
     Ok((failures, runs))
 }
 
-/// Runs attempts up to the first with the saved symptom.
+/// Runs attempts up to the first that fails. While the failure is saved, only its own symptom counts.
 fn run(
     session: &Session<'_>,
     failure: &Failure,
@@ -146,9 +182,11 @@ fn run(
 ) -> anyhow::Result<Found> {
     let bar = progress_bar(task, numbers.len(), session.settings.time_limit_s);
     let verdicts = Mutex::new(SortedMap::new());
+    let is_failure =
+        |it: &Verdict| *it == Verdict::Recurred || task == CHECKING && *it == Verdict::FailedOtherwise;
     let ends_search = |place: usize, run: &Recording| {
         let verdict = judge(session, failure, run);
-        let has_recurred = verdict == Verdict::Recurred;
+        let has_recurred = is_failure(&verdict);
         log::debug!("systems: ran an attempt number={} has_recurred={has_recurred}", numbers[place]);
         verdicts.lock().unwrap_or_else(PoisonError::into_inner).insert(place, verdict);
         has_recurred || !run.is_complete || !run.evidence.has_started
@@ -157,7 +195,8 @@ fn run(
     let (count, last) = session.first_within(budget, numbers.len(), case, ends_search, &bar)?;
     let verdicts = verdicts.into_inner().unwrap_or_else(PoisonError::into_inner).into_values();
     let runs: Vec<_> = verdicts.take(count).collect();
-    Ok(Found { failed: last.filter(|_| runs.last() == Some(&Verdict::Recurred)), runs })
+    let failed = last.filter(|_| runs.last().is_some_and(is_failure));
+    Ok(Found { failed, runs, sweep: Swept::default(), seeds: 0 })
 }
 
 fn judge(session: &Session<'_>, failure: &Failure, run: &Recording) -> Verdict {
@@ -188,6 +227,11 @@ const CHECKING: &str = "running a saved failure";
 const SAVING: &str = "saving the failure";
 /// A file asks for so many times the attempts that one failure has taken.
 const MARGIN: u64 = 8;
+/// The saved seed, and one attempt of each style.
+const FIRST_RUNS: usize = 5;
+/// If a bug shows in one of n seeds, 3n seeds all miss it with a chance of 5 %.
+const SEEDS_MARGIN: u64 = 3;
+const SEEDS_MIN: u64 = 30;
 const FAILURES_SAMPLED: u64 = 4;
 const SAMPLES_MIN: usize = 6;
 const SAMPLES_MAX: usize = 24;

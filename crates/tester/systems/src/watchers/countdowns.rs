@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     fn step(host: u32, action: Action<'_>) -> Step<'_> {
-        Step { at: Time::ZERO, now: Time::ZERO, host, action, may_crash: true, is_recovering: false }
+        Step { at: Time::ZERO, now: Time::ZERO, host, action, is_intact: true }
     }
 
     fn sending(guests: &[u32]) -> Action<'_> {

@@ -32,6 +32,15 @@ pub(super) enum Request {
     Disconnect(Servers),
     /// Undo `disconnect`
     Connect(Servers),
+    /// Delay the messages that servers send, or end their delay with 0
+    Delay {
+        #[arg(value_name = "NAME,NAME")]
+        names: String,
+        #[arg(value_parser = clap::value_parser!(u64).range(..=3_600_000))]
+        milliseconds: u64,
+    },
+    /// Reset all connections of these servers
+    Reset(Servers),
     /// Undo `partition` and every `disconnect`
     Heal,
 }
@@ -73,7 +82,9 @@ impl Request {
             Self::Partition { groups } => {
                 groups.iter().map(|it| it.split(',').map(&mut find).collect()).collect()
             }
+            Self::Delay { names, .. } => Ok(vec![names.split(',').map(find).collect::<Result<_, _>>()?]),
             Self::Start(Start { servers, .. })
+            | Self::Reset(servers)
             | Self::Stop(servers)
             | Self::Kill(servers)
             | Self::PowerLoss(servers)

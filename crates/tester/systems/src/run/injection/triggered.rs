@@ -14,10 +14,11 @@ use ovid_cluster::{Cluster, FOREVER, Fault, Kind, log_uniform, micros};
 
 use super::{AIM_WAIT, LongFault, is_over};
 use crate::attempt::{Attempt, SavedFault, Start};
+use crate::faults;
 use crate::run::Tester;
 use crate::watchers::aim::Aim;
 use crate::watchers::countdowns::Counted;
-use crate::watchers::crash_points::Survey;
+use crate::watchers::gaps::Survey;
 use crate::watchers::trail::Trail;
 
 struct Rounds<'a, 'b> {
@@ -42,7 +43,7 @@ impl Tester<'_> {
         }
         // With these two, the run watches its steps, and knows who has acknowledged the last write.
         self.watchers().aim = Some(Aim::new(self.now(), system.fault_interval, rng.fork()));
-        self.watchers().survey = Some(Survey::new(self.now(), None));
+        self.watchers().survey = Some(Survey::new(system, self.seed, self.now(), &[]));
         let (start, count) = (attempt.start, attempt.skews.len() as u64);
         let mut rounds =
             Rounds { tester: self, attempt, limit, rng, faults: Vec::new(), start, count, long: None };
@@ -192,14 +193,7 @@ impl Rounds<'_, '_> {
         self.count += 1;
         fault.number = self.count;
         fault.duration_us = fault.duration_us.min(micros(system.longest_fault));
-        let links = fault.links().map(|(from, to)| {
-            let (from, to) = (system.name(from), system.name(to));
-            if fault.kind == Kind::Partition {
-                format!("{from} from {to}")
-            } else {
-                format!("from {from} to {to}")
-            }
-        });
+        let links = fault.links().map(|link| faults::describe_link(system, fault.kind, link));
         fault.text = fault.describe(system, &listed(links));
         let mut end = tester.now() + Duration::from_micros(fault.duration_us);
         if fault.is_long && self.long.is_none_or(|(_, other)| other < end) {

@@ -1,0 +1,229 @@
+//! Which faults are left to try in which gaps, and in what order.
+//!
+//! Gaps whose calls have the same first words are probably the same code with other data, so such families take
+//! turns, and within them the rarest gap comes first. Each shot gets its share of the work.
+
+use std::time::Duration;
+
+use ovid_agent::sorted::SortedMap;
+use ovid_search::{Case, CrashPoint, Shard};
+
+use super::shot::{Shot, Targets};
+use super::tally::{Row, Tally};
+use crate::file::System;
+use crate::watchers::gaps::{GAPS_MAX, Gap, Gaps, Moment};
+use crate::watchers::trigger::real;
+
+pub(super) struct Agenda<'a> {
+    system: &'a System,
+    shots: Vec<Shot>,
+    /// Says how late a gap comes, or that it is left out.
+    rank: Rank<'a>,
+    bases: Vec<Base>,
+    entries: SortedMap<u32, Entry>,
+    /// The tries of each shot in each family and in each class of gaps.
+    turns: SortedMap<(Shot, u64), usize>,
+    /// The work of each shot's runs, and their number.
+    spent: SortedMap<Shot, (Duration, u32)>,
+}
+
+pub(crate) type Rank<'a> = Box<dyn Fn(&Gap) -> Option<u8> + 'a>;
+
+/// A run that has passed, and that further runs repeat up to a gap.
+pub(super) struct Base {
+    pub(super) case: Case,
+    pub(super) work: Duration,
+}
+
+struct Entry {
+    gap: Gap,
+    rank: u8,
+    /// How often it has occurred in the first run that had it.
+    count: u64,
+    /// Each with its base.
+    moments: Vec<(usize, Moment)>,
+    prospects: SortedMap<Shot, Prospect>,
+    /// The shots that other shards try.
+    foreign: Vec<Shot>,
+}
+
+#[derive(Default)]
+struct Prospect {
+    /// The places in `moments` that are left.
+    left: Vec<usize>,
+    tries: usize,
+    has_verdict: bool,
+}
+
+/// Runs with one base, in the order of time. Each then continues from the snapshot of the one before.
+pub(super) struct Batch {
+    /// The work of repeating the base.
+    pub(super) work: Duration,
+    pub(super) trials: Vec<Trial>,
+}
+
+pub(super) struct Trial {
+    pub(super) case: Case,
+    gap: u32,
+    shot: Shot,
+}
+
+/// Lower is earlier: whether it is a repetition, the gap's rank, the shot's share so far, and the gap's turn.
+type Priority = (bool, u8, Duration, [usize; 2], u64);
+
+impl<'a> Agenda<'a> {
+    pub(super) fn new(system: &'a System, shots: Vec<Shot>, rank: Rank<'a>) -> Self {
+        let (bases, entries, turns, spent) = Default::default();
+        Self { system, shots, rank, bases, entries, turns, spent }
+    }
+
+    /// Adds the gaps of a run. If all shards make that run, they divide its gaps.
+    pub(super) fn add(&mut self, base: Base, gaps: &Gaps, shard: Shard) {
+        let (targets, place) = (Targets::new(self.system, base.case.seed), self.bases.len());
+        let (is_calm, is_swept) = (base.case.selection.faults.is_some(), !base.case.crash_points.is_empty());
+        let mut is_used = false;
+        for seen in gaps.values() {
+            let (gap, moments) = (&seen.gap, seen.moments());
+            let can_hit = |shot: &Shot, moment: &Moment| shot.victim(&targets, gap, moment).is_some();
+            let shots = self.shots.iter().copied().filter(|shot| moments.iter().any(|it| can_hit(shot, it)));
+            let (own, foreign): (Vec<_>, Vec<_>) = shots.partition(|shot| {
+                ovid_engine::hash(&(gap.id, shot.name(self.system))) % u64::from(shard.count)
+                    == u64::from(shard.index)
+            });
+            let has_room = self.entries.len() < GAPS_MAX || self.entries.contains_key(&gap.id);
+            let Some(rank) = (self.rank)(gap).filter(|_| has_room && own.len() + foreign.len() > 0) else {
+                continue;
+            };
+            let entry = self.entries.entry(gap.id).or_insert_with(|| {
+                let (moments, prospects) = Default::default();
+                Entry { gap: gap.clone(), rank, count: seen.count, moments, prospects, foreign }
+            });
+            for moment in &moments {
+                let is_new = entry.moments.iter().all(|(_, other)| other.context != moment.context);
+                let fewest = entry.prospects.values().map(|it| it.left.len()).min().unwrap_or(0);
+                // Each base costs a run, so only a calm one adds what the others have.
+                if is_calm && !is_swept || (is_new || !is_swept) && fewest < MOMENTS_AHEAD {
+                    for shot in own.iter().filter(|it| can_hit(it, moment) && !entry.foreign.contains(it)) {
+                        entry.prospects.entry(*shot).or_default().left.push(entry.moments.len());
+                    }
+                    entry.moments.push((place, *moment));
+                    is_used = true;
+                }
+            }
+        }
+        self.bases.extend(is_used.then_some(base));
+    }
+
+    /// Chooses up to `most` runs. `budget` says how much work is left for a gap's first try, its second, and
+    /// so on.
+    pub(super) fn next_batch(&mut self, most: usize, budget: impl Fn(usize) -> Duration) -> Option<Batch> {
+        let (mut planned, mut trials) = (SortedMap::new(), Vec::new());
+        let (mut first, mut total) = (None::<(usize, Priority)>, Duration::ZERO);
+        while trials.len() < most {
+            let is_allowed = |tries| total < budget(tries);
+            let Some((priority, gap, shot)) = self.best(first.map(|it| it.0), &planned, is_allowed) else {
+                break;
+            };
+            // Another base may have better gaps than the rest of this one.
+            if first.is_some_and(|(_, first)| (priority.0, priority.1) > (first.0, first.1)) {
+                break;
+            }
+            let (base, trial, estimate) = self.take(gap, shot, first.map(|it| it.0));
+            first.get_or_insert((base, priority));
+            *planned.entry(shot).or_default() += estimate;
+            total += estimate;
+            trials.push(trial);
+        }
+        trials.sort_by_key(|it| it.case.crash_points.last().map(|point| point.at_ns));
+        Some(Batch { work: self.bases[first?.0].work, trials })
+    }
+
+    pub(super) fn note_result(&mut self, trial: &Trial, work: Duration, has_verdict: bool) {
+        let spent = self.spent.entry(trial.shot).or_default();
+        *spent = (spent.0 + work, spent.1 + 1);
+        let prospect = self.entries.get_mut(&trial.gap).and_then(|it| it.prospects.get_mut(&trial.shot));
+        prospect.expect("a trial comes from a prospect").has_verdict |= has_verdict;
+    }
+
+    pub(super) fn tally(&self, runs: usize) -> Tally {
+        let mut entries: Vec<_> = self.entries.values().filter(|it| !it.prospects.is_empty()).collect();
+        // Of the gaps that are left, the common ones mean the most to a reader.
+        entries.sort_by_key(|it| std::cmp::Reverse(it.count));
+        let row = |entry: &Entry| {
+            let [tried, left] = [true, false].map(|has_verdict| {
+                let shots = entry.prospects.iter().filter(|(_, it)| it.has_verdict == has_verdict);
+                shots.map(|(shot, _)| shot.name(self.system)).collect()
+            });
+            let (_, moment) = entry.moments[0];
+            let place = entry.gap.at(&moment).describe(self.system);
+            Row {
+                id: format!("{:08x}", entry.gap.id),
+                host: self.system.name(moment.host),
+                place,
+                tried,
+                left,
+            }
+        };
+        Tally { runs, gaps: entries.into_iter().map(row).collect() }
+    }
+
+    fn best(
+        &self,
+        base: Option<usize>,
+        planned: &SortedMap<Shot, Duration>,
+        is_allowed: impl Fn(usize) -> bool,
+    ) -> Option<(Priority, u32, Shot)> {
+        let candidates = self
+            .entries
+            .values()
+            .flat_map(|entry| entry.prospects.iter().map(move |(&shot, prospect)| (entry, shot, prospect)));
+        let candidates =
+            candidates.filter(|(entry, _, it)| is_allowed(it.tries) && entry.next(it, base).is_some());
+        let priorities = candidates.map(|(entry, shot, prospect)| {
+            let spent = self.spent.get(&shot).map_or(Duration::ZERO, |it| it.0);
+            let share = (spent + planned.get(&shot).copied().unwrap_or_default()) / shot.weight();
+            let [family, class] = entry.groups().map(|it| self.turns.get(&(shot, it)).copied().unwrap_or(0));
+            let turn = [REPETITION_TURNS * prospect.tries + family, class];
+            ((prospect.tries > 0, entry.rank, share, turn, entry.count), entry.gap.id, shot)
+        });
+        priorities.min()
+    }
+
+    /// Returns the base of the trial, and an estimate of its work.
+    fn take(&mut self, gap: u32, shot: Shot, base: Option<usize>) -> (usize, Trial, Duration) {
+        let entry = self.entries.get_mut(&gap).expect("it is the best entry");
+        let place = entry.next(&entry.prospects[&shot], base).expect("it is the best prospect");
+        for group in entry.groups() {
+            *self.turns.entry((shot, group)).or_default() += 1;
+        }
+        let prospect = entry.prospects.get_mut(&shot).expect("it is the best prospect");
+        let ((base, moment), tries) = (entry.moments[prospect.left.remove(place)], prospect.tries);
+        prospect.tries += 1;
+        let (mut case, work) = (self.bases[base].case.clone(), self.bases[base].work);
+        let choice = Some(shot.chosen(self.system, &entry.gap, tries));
+        case.crash_points.push(CrashPoint { at_ns: moment.at_ns, choice });
+        let length = shot.duration(self.system, tries).as_secs_f64() / real(case.time_limit_s.max(1));
+        let estimate =
+            self.spent.get(&shot).map_or(work.mul_f64(0.5 + length), |&(spent, runs)| spent / runs);
+        (base, Trial { case, gap, shot }, estimate)
+    }
+}
+
+impl Entry {
+    /// The place in a prospect's list of its next moment, which must be from `base` if that is set.
+    fn next(&self, prospect: &Prospect, base: Option<usize>) -> Option<usize> {
+        prospect.left.iter().position(|&place| base.is_none_or(|base| self.moments[place].0 == base))
+    }
+
+    /// Its family and its class.
+    fn groups(&self) -> [u64; 2] {
+        let Gap { role, previous, next, .. } = &self.gap;
+        let mixed = |previous: u64, next: u64| role ^ previous.rotate_left(1) ^ next.rotate_left(2);
+        [mixed(previous.family, next.family), mixed(previous.class, next.class).rotate_left(3)]
+    }
+}
+
+/// How many untried moments a gap collects from runs with faults.
+const MOMENTS_AHEAD: usize = 3;
+/// A gap's next try counts as so many tries in its family.
+const REPETITION_TURNS: usize = 4;

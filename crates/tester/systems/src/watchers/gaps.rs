@@ -1,0 +1,321 @@
+//! Lists the gaps of a run, and recognises those at which it must inject a fault.
+//!
+//! A *call* is a message or a use of the disk, and a *gap* is the moment just before one. A gap is named by the
+//! role of its host, by that call, and by the host's previous call or request. These are [labels](Label), so a
+//! name outlasts most edits elsewhere, and all requests of one kind have the same few gaps.
+//!
+//! **Invariant.** Up to a crash point, a run makes the same calls of the journal as the run that has listed it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::time::Time;
+use ovid_cluster::{Action, Activity, Step, hosts};
+use ovid_engine::hash;
+use ovid_search::CrashPoint;
+use ovid_trace::redaction::Redaction;
+
+use super::label::Label;
+use crate::file::System;
+
+pub(crate) struct Survey {
+    began: Time,
+    seed: u64,
+    redaction: Redaction,
+    /// Hosts with one role have the same gaps.
+    roles: SortedMap<u32, u64>,
+    may_crash: Vec<u32>,
+    /// By a hash of their unredacted labels, since redacting each message would be slow.
+    calls: SortedMap<u64, Arc<Call>>,
+    histories: SortedMap<u32, History>,
+    /// The links on which the first message was sent. Those in the other direction carry replies.
+    requests: SortedSet<(u32, u32)>,
+    /// Those after the last crash point.
+    pub(crate) gaps: Gaps,
+    pub(crate) targets: VecDeque<CrashPoint>,
+    /// Until its fault has begun.
+    pub(crate) reached: Option<(CrashPoint, Gap, Moment)>,
+    pub(crate) last_to_acknowledge: Option<u32>,
+}
+
+pub(crate) type Gaps = SortedMap<u32, Occurrences>;
+
+#[derive(Clone)]
+pub(crate) struct Gap {
+    pub(crate) id: u32,
+    pub(crate) role: u64,
+    pub(crate) previous: Arc<Call>,
+    pub(crate) next: Arc<Call>,
+}
+
+pub(crate) struct Call {
+    pub(crate) label: Label,
+    /// The first host with which such a message was exchanged.
+    peer: Option<u32>,
+    /// Hashes of the peer's role with the whole label, with its first word, and with its verb.
+    id: u64,
+    pub(crate) family: u64,
+    pub(crate) class: u64,
+}
+
+#[derive(Clone)]
+pub(crate) struct Occurrences {
+    pub(crate) gap: Gap,
+    pub(crate) count: u64,
+    /// For each context, a random one of the odd occurrences and of the even ones.
+    samples: SortedMap<(u64, u64), (u64, Moment)>,
+}
+
+/// One occurrence of a gap.
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    /// From the start of the load.
+    pub(crate) at_ns: u64,
+    pub(crate) host: u32,
+    /// Set if the next call is a message.
+    pub(crate) receiver: Option<u32>,
+    /// How many messages of the host's step come after the gap.
+    pub(crate) withheld: usize,
+    /// A hash of what its name leaves out, such as earlier calls and replies. It may mean other code.
+    pub(crate) context: u64,
+}
+
+/// What a host has done since it started.
+#[derive(Default)]
+struct History {
+    previous: Option<Arc<Call>>,
+    earlier_family: u64,
+    reply_family: u64,
+    /// Its uses of the disk since its last message, and the length of the last.
+    depth: u32,
+    bytes: u64,
+    last_call: Time,
+}
+
+impl Survey {
+    pub(crate) fn new(system: &System, seed: u64, began: Time, targets: &[CrashPoint]) -> Self {
+        let crashing = system.servers.iter().filter(|it| it.crashes().next().is_some());
+        Self {
+            began,
+            seed,
+            redaction: system.redaction.clone(),
+            roles: (1..hosts::HELPERS.end).map(|host| (host, role_of(system, host))).collect(),
+            may_crash: crashing.map(|it| it.id).collect(),
+            calls: SortedMap::new(),
+            histories: SortedMap::new(),
+            requests: SortedSet::new(),
+            gaps: Gaps::new(),
+            targets: targets.iter().cloned().collect(),
+            reached: None,
+            last_to_acknowledge: None,
+        }
+    }
+
+    /// Returns whether the run has reached a crash point.
+    pub(super) fn observe(&mut self, step: &Step<'_>) -> bool {
+        match step.action {
+            Action::Activity(activity) => self.note_activity(step, activity),
+            Action::Acknowledgement => self.last_to_acknowledge = Some(step.host),
+            Action::Fault(fault) if fault.kind.restarts() => {
+                self.histories.retain(|host, _| !fault.victims.contains(host));
+            }
+            _ => {}
+        }
+        self.reached.is_some()
+    }
+
+    fn note_activity(&mut self, step: &Step<'_>, Activity { messages, disk_use, .. }: Activity<'_>) {
+        for (place, &(to, ref data)) in messages.iter().enumerate() {
+            let sent = self.call("send", data, Some(to));
+            let family = sent.family;
+            self.note_call(step, sent, (Some(to), messages.len() - place), 0);
+            if self.requests.contains(&(to, step.host)) {
+                self.histories.entry(to).or_default().reply_family = family;
+            } else {
+                self.requests.insert((step.host, to));
+                let received = self.call("receive", data, Some(step.host));
+                self.histories.entry(to).or_default().advance(received);
+            }
+        }
+        if let Some(disk_use) = disk_use {
+            let call = self.call(disk_use.verb, &disk_use.name, None);
+            self.note_call(step, call, (None, 0), disk_use.bytes);
+        }
+    }
+
+    fn call(&mut self, verb: &str, data: &[u8], peer: Option<u32>) -> Arc<Call> {
+        let role = peer.and_then(|peer| self.roles.get(&peer));
+        let key = hash(&(Label::new(verb, data, 0).text, role));
+        if let Some(call) = self.calls.get(&key) {
+            return Arc::clone(call);
+        }
+        let label = Label::new(verb, &self.redaction.masked(data), 0);
+        let [id, family, class] = [&label.text, label.family(), verb].map(|text| hash(&(text, role)));
+        let call = Arc::new(Call { label, peer, id, family, class });
+        if self.calls.len() < GAPS_MAX {
+            self.calls.insert(key, Arc::clone(&call));
+        }
+        call
+    }
+
+    fn note_call(&mut self, step: &Step<'_>, next: Arc<Call>, sent: (Option<u32>, usize), bytes: u64) {
+        let (&Step { at, host, .. }, (receiver, withheld)) = (step, sent);
+        let history = self.histories.entry(host).or_default();
+        let context = history.context(at, bytes);
+        history.depth = if receiver.is_some() { 0 } else { history.depth.saturating_add(1) };
+        (history.bytes, history.last_call) = (bytes, at);
+        let previous = history.advance(Arc::clone(&next));
+        if !step.is_intact || self.reached.is_some() {
+            return;
+        }
+        let previous = previous.unwrap_or_else(|| self.call("start", &[], None));
+        let role = self.roles.get(&host).copied().unwrap_or_default();
+        let id = u32::try_from(hash(&(role, previous.id, next.id)) >> 32).expect("it has 32 bits");
+        let at_ns = at.as_nanos().saturating_sub(self.began.as_nanos());
+        self.note_gap(Gap { id, role, previous, next }, Moment { at_ns, host, receiver, withheld, context });
+    }
+
+    fn note_gap(&mut self, gap: Gap, moment: Moment) {
+        if let Some(target) = self.targets.front() {
+            let is_wanted = match &target.choice {
+                Some(choice) => choice.gap == gap.id,
+                None => self.may_crash.contains(&moment.host),
+            };
+            if is_wanted && target.at_ns <= moment.at_ns {
+                self.reached = self.targets.pop_front().map(|point| (point, gap, moment));
+            }
+        } else if self.gaps.len() < GAPS_MAX || self.gaps.contains_key(&gap.id) {
+            let (id, new) = (gap.id, || Occurrences { gap, count: 0, samples: SortedMap::new() });
+            self.gaps.entry(id).or_insert_with(new).add(moment, hash(&(self.seed, moment.at_ns)));
+        }
+    }
+}
+
+impl History {
+    /// Returns the call or request before this one.
+    fn advance(&mut self, call: Arc<Call>) -> Option<Arc<Call>> {
+        let previous = self.previous.replace(call);
+        (self.earlier_family, self.reply_family) = (previous.as_ref().map_or(0, |it| it.family), 0);
+        previous
+    }
+
+    fn context(&self, now: Time, bytes: u64) -> u64 {
+        let sizes = [self.depth.into(), self.bytes, bytes].map(|it: u64| it.checked_ilog(4));
+        let has_rested = now.since(self.last_call).as_millis() >= REST_MS;
+        hash(&(self.earlier_family, self.reply_family, sizes, has_rested))
+    }
+}
+
+impl Occurrences {
+    fn add(&mut self, moment: Moment, rank: u64) {
+        self.count += 1;
+        let key = (self.count % 2, moment.context);
+        if self.samples.get(&key).map_or(self.samples.len() < SAMPLES_MAX, |&(other, _)| rank < other) {
+            self.samples.insert(key, (rank, moment));
+        }
+    }
+
+    /// Some of them in a random order, those with different contexts first.
+    pub(crate) fn moments(&self) -> Vec<Moment> {
+        let mut samples: Vec<_> = self.samples.values().copied().collect();
+        samples.sort_by_key(|&(rank, _)| rank);
+        let mut contexts = SortedSet::new();
+        let (first, second): (Vec<_>, _) =
+            samples.into_iter().map(|(_, it)| it).partition(|it| contexts.insert(it.context));
+        [first, second].concat()
+    }
+}
+
+impl Gap {
+    /// Such as "between `receive POST pay` from test-1 and `write orders`".
+    pub(crate) fn describe(&self, system: &System) -> String {
+        let describe = |call: &Call| {
+            let words: Vec<_> = call.label.text.split(' ').take(WORDS_SHOWN).collect();
+            match (call.label.verb(), call.peer) {
+                ("start", _) => "its start".to_owned(),
+                ("send", Some(peer)) => format!("`{}` to {}", words.join(" "), system.name(peer)),
+                (_, Some(peer)) => format!("`{}` from {}", words.join(" "), system.name(peer)),
+                (_, None) => format!("`{}`", words.join(" ")),
+            }
+        };
+        format!("between {} and {}", describe(&self.previous), describe(&self.next))
+    }
+
+    /// The same gap with the peer that it has at this moment.
+    pub(crate) fn at(&self, moment: &Moment) -> Self {
+        let next = Call { label: self.next.label.clone(), peer: moment.receiver, ..*self.next };
+        Self { next: Arc::new(next), ..self.clone() }
+    }
+}
+
+/// Hosts have one role if only numbers tell their names apart, and the same faults may hit them.
+pub(crate) fn role_of(system: &System, host: u32) -> u64 {
+    let server = system.servers.iter().find(|it| it.id == host);
+    let faults = server.iter().flat_map(|it| &it.faults).map(|&kind| system.fault_name(kind));
+    hash(&(system.name(host).replace(|it: char| it.is_ascii_digit(), ""), faults.collect::<SortedSet<_>>()))
+}
+
+/// Words that are data give a program any number of gaps.
+pub(crate) const GAPS_MAX: usize = 2000;
+const SAMPLES_MAX: usize = 16;
+/// A call after such a rest begins another stage of the work.
+const REST_MS: u128 = 8;
+const WORDS_SHOWN: usize = 5;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// The test asks n1, which asks n2 twice and then replies.
+    fn serve(survey: &mut Survey, number: u64) {
+        let steps = [
+            (301, 1, format!("pay {number}")),
+            (1, 2, format!("GET order{number}")),
+            (2, 1, "nil".to_owned()),
+            (1, 2, format!("SET order{number}")),
+            (2, 1, "OK".to_owned()),
+            (1, 301, "paid".to_owned()),
+        ];
+        for (place, (host, to, text)) in (0..).zip(steps) {
+            let (at, messages) =
+                (Time::ZERO + Duration::from_millis(10 * number + place), &[(to, text.into())]);
+            let activity = Activity { messages, disk_use: None, shape: 0, previous_shape: 0, guests: &[] };
+            survey.observe(&Step { at, now: at, host, action: Action::Activity(activity), is_intact: true });
+        }
+    }
+
+    fn survey(targets: &[CrashPoint]) -> (System, Survey) {
+        let source = "faults = ['kill']\n[servers]\nnames = ['shop', 'db']\nrun = 'a'\n[test]\nrun = 'b'";
+        let system = System::parse(source, "".as_ref()).unwrap();
+        let mut survey = Survey::new(&system, 1, Time::ZERO, targets);
+        (0..50).for_each(|number| serve(&mut survey, number));
+        (system, survey)
+    }
+
+    #[test]
+    fn all_requests_of_a_kind_have_the_same_gaps_and_a_reply_is_named_by_its_request() {
+        let (system, survey) = survey(&[]);
+        let common = survey.gaps.values().filter(|it| it.count == 50);
+        let names: SortedSet<_> = common.map(|it| it.gap.describe(&system)).collect();
+        let expected = [
+            "between `receive GET order` from shop and `send nil` to shop",
+            "between `receive SET order` from shop and `send OK` to shop",
+            "between `receive pay` from test-1 and `send GET order` to db",
+            "between `send GET order` to db and `send SET order` to db",
+            "between `send SET order` to db and `send paid` to test-1",
+        ];
+        assert_eq!(names.into_iter().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_crash_point_waits_for_its_own_gap() {
+        let (_, listed) = survey(&[]);
+        let gap = listed.gaps.values().find(|it| it.gap.next.label.text == "send SET order").unwrap().gap.id;
+        let (_, survey) = survey(&[format!("20000000:kill:0:{gap:x}").parse().unwrap()]);
+        let (.., moment) = survey.reached.unwrap();
+        assert_eq!((moment.at_ns, moment.host, moment.withheld), (23_000_000, 1, 1));
+    }
+}

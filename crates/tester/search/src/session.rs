@@ -149,7 +149,9 @@ impl<'a, S: Subject> Session<'a, S> {
         let end = AtomicUsize::new(count);
         self.in_parallel(&end, |place| {
             let is_needed = || place < end.load(Ordering::Relaxed);
-            bar.set_prefix(format!(", run {} of {count}", place + 1));
+            if count > 1 {
+                bar.set_prefix(format!(", run {} of {count}", place + 1));
+            }
             let recording = self.record(&case(place), Mode::Shared, bar, is_needed)?;
             if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
                 let mut found = lock(&found);

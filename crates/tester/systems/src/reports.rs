@@ -459,13 +459,8 @@ impl Outcome {
                 // The user may have interrupted a long search.
                 let rows =
                     if self.validity() == Validity::Invalid { Vec::new() } else { self.evidence_table() };
-                return [
-                    vec![format!("{} passed.", plural(passed, "seed"))],
-                    rows,
-                    self.leaks(),
-                    vec![shown.text.clone()],
-                ]
-                .concat();
+                return [vec![self.before_failure(passed)], rows, self.leaks(), vec![shown.text.clone()]]
+                    .concat();
             }
             Some(shown) if self.validity() != Validity::Valid => return vec![shown.text.clone()],
             Some(shown) => vec![shown.text.clone()],
@@ -484,6 +479,20 @@ impl Outcome {
         let first = first.filter(|(_, text)| !lines[0].contains(*text));
         lines.extend(first.map(|(seed, text)| format!("Note on seed {seed}: {text}")));
         [lines, notes, self.leaks()].concat()
+    }
+
+    fn before_failure(&self, passed: usize) -> String {
+        let is_swept = |it: &Summary| it.flags.iter().any(|flag| flag.starts_with("--crash-point"));
+        if !self.summaries.iter().all(|it| it.has_passed_checks() || is_swept(it))
+            || self.sweep.runs == 0
+            || !self.summaries.iter().any(is_swept)
+        {
+            return format!("{} passed.", plural(passed, "seed"));
+        }
+        format!(
+            "The seeds passed. Trying each fault in each gap between two calls took {} to fail.",
+            plural(self.sweep.runs, "run")
+        )
     }
 
     fn headline(&self) -> String {

@@ -95,6 +95,7 @@ impl<'a> BetweenSeeds<'a> {
             }
         }
         for lead in leads {
+            log::debug!("systems: a seed has passed work={:?}", lead.work);
             (self.seeds, self.work_of_seeds) = (self.seeds + 1, self.work_of_seeds + lead.work);
             self.sweep.add(lead, Shard::ONLY);
         }
@@ -196,7 +197,7 @@ fn has_failed(run: &Recording) -> bool {
 /// The sweep gets so many times the work of the seeds.
 const SHARE_OF_SEEDS: f64 = 1.5;
 /// The seeds of a small program cost less than trying all its gaps.
-const WORK_PER_SEED: Duration = Duration::from_secs(5);
+const WORK_PER_SEED: Duration = Duration::from_secs(10);
 /// For a run's snapshot, its files and its verdict.
 const RUN_WORK: Duration = Duration::from_millis(50);
 /// A second fault hits the recovery from the first.

@@ -1,11 +1,12 @@
 //! Which faults are left to try in which gaps, and in what order.
 //!
 //! Gaps whose calls have the same first words are probably the same code with other data, so such families take
-//! turns, and within them the rarest gap comes first. Each shot gets its share of the work.
+//! turns, and within them the rarest gap comes first. Each shot gets its share of the work, and the gaps that
+//! only faults reveal get a smaller one.
 
 use std::time::Duration;
 
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_search::{Case, CrashPoint, Shard};
 
 use super::shot::{Shot, Targets};
@@ -23,9 +24,12 @@ pub(super) struct Agenda<'a> {
     entries: SortedMap<u32, Entry>,
     /// The tries of each shot in each family and in each class of gaps.
     turns: SortedMap<(Shot, u64), usize>,
-    /// The work of each shot's runs, and their number.
-    spent: SortedMap<Shot, (Duration, u32)>,
+    /// The work of each account's runs, and their number.
+    spent: SortedMap<Account, (Duration, u32)>,
 }
+
+/// A shot, and whether its gap occurs without faults.
+type Account = (Shot, bool);
 
 pub(crate) type Rank<'a> = Box<dyn Fn(&Gap) -> Option<u8> + 'a>;
 
@@ -38,6 +42,8 @@ pub(super) struct Base {
 struct Entry {
     gap: Gap,
     rank: u8,
+    /// Whether it occurs without faults.
+    is_calm: bool,
     /// How often it has occurred in the first run that had it.
     count: u64,
     /// Each with its base.
@@ -65,7 +71,7 @@ pub(super) struct Batch {
 pub(super) struct Trial {
     pub(super) case: Case,
     gap: u32,
-    shot: Shot,
+    account: Account,
 }
 
 /// Lower is earlier: whether it is a repetition, the gap's rank, the shot's share so far, and the gap's turn.
@@ -80,11 +86,15 @@ impl<'a> Agenda<'a> {
     /// Adds the gaps of a run. If all shards make that run, they divide its gaps.
     pub(super) fn add(&mut self, base: Base, gaps: &Gaps, shard: Shard) {
         let (targets, place) = (Targets::new(self.system, base.case.seed), self.bases.len());
-        let (is_calm, is_swept) = (base.case.selection.faults.is_some(), !base.case.crash_points.is_empty());
-        let mut is_used = false;
+        let is_swept = !base.case.crash_points.is_empty();
+        let is_calm = base.case.selection.faults.is_some() && !is_swept;
+        let (mut is_used, stateful) = (false, stateful_roles(self.system, gaps));
         for seen in gaps.values() {
             let (gap, moments) = (&seen.gap, seen.moments());
-            let can_hit = |shot: &Shot, moment: &Moment| shot.victim(&targets, gap, moment).is_some();
+            let can_hit = |shot: &Shot, moment: &Moment| {
+                shot.victim(&targets, gap, moment).is_some()
+                    && (!shot.is_staggered() || stateful.contains(&gap.role))
+            };
             let shots = self.shots.iter().copied().filter(|shot| moments.iter().any(|it| can_hit(shot, it)));
             let (own, foreign): (Vec<_>, Vec<_>) = shots.partition(|shot| {
                 ovid_engine::hash(&(gap.id, shot.name(self.system))) % u64::from(shard.count)
@@ -96,13 +106,13 @@ impl<'a> Agenda<'a> {
             };
             let entry = self.entries.entry(gap.id).or_insert_with(|| {
                 let (moments, prospects) = Default::default();
-                Entry { gap: gap.clone(), rank, count: seen.count, moments, prospects, foreign }
+                Entry { gap: gap.clone(), rank, is_calm, count: seen.count, moments, prospects, foreign }
             });
             for moment in &moments {
                 let is_new = entry.moments.iter().all(|(_, other)| other.context != moment.context);
                 let fewest = entry.prospects.values().map(|it| it.left.len()).min().unwrap_or(0);
                 // Each base costs a run, so only a calm one adds what the others have.
-                if is_calm && !is_swept || (is_new || !is_swept) && fewest < MOMENTS_AHEAD {
+                if is_calm || (is_new || !is_swept) && fewest < MOMENTS_AHEAD {
                     for shot in own.iter().filter(|it| can_hit(it, moment) && !entry.foreign.contains(it)) {
                         entry.prospects.entry(*shot).or_default().left.push(entry.moments.len());
                     }
@@ -130,7 +140,7 @@ impl<'a> Agenda<'a> {
             }
             let (base, trial, estimate) = self.take(gap, shot, first.map(|it| it.0));
             first.get_or_insert((base, priority));
-            *planned.entry(shot).or_default() += estimate;
+            *planned.entry(trial.account).or_default() += estimate;
             total += estimate;
             trials.push(trial);
         }
@@ -139,9 +149,9 @@ impl<'a> Agenda<'a> {
     }
 
     pub(super) fn note_result(&mut self, trial: &Trial, work: Duration, has_verdict: bool) {
-        let spent = self.spent.entry(trial.shot).or_default();
+        let spent = self.spent.entry(trial.account).or_default();
         *spent = (spent.0 + work, spent.1 + 1);
-        let prospect = self.entries.get_mut(&trial.gap).and_then(|it| it.prospects.get_mut(&trial.shot));
+        let prospect = self.entries.get_mut(&trial.gap).and_then(|it| it.prospects.get_mut(&trial.account.0));
         prospect.expect("a trial comes from a prospect").has_verdict |= has_verdict;
     }
 
@@ -170,7 +180,7 @@ impl<'a> Agenda<'a> {
     fn best(
         &self,
         base: Option<usize>,
-        planned: &SortedMap<Shot, Duration>,
+        planned: &SortedMap<Account, Duration>,
         is_allowed: impl Fn(usize) -> bool,
     ) -> Option<(Priority, u32, Shot)> {
         let candidates = self
@@ -180,8 +190,10 @@ impl<'a> Agenda<'a> {
         let candidates =
             candidates.filter(|(entry, _, it)| is_allowed(it.tries) && entry.next(it, base).is_some());
         let priorities = candidates.map(|(entry, shot, prospect)| {
-            let spent = self.spent.get(&shot).map_or(Duration::ZERO, |it| it.0);
-            let share = (spent + planned.get(&shot).copied().unwrap_or_default()) / shot.weight();
+            let account = (shot, entry.is_calm);
+            let spent = self.spent.get(&account).map_or(Duration::ZERO, |it| it.0);
+            let weight = shot.weight() * if entry.is_calm { CALM_WEIGHT } else { 1 };
+            let share = (HEAD_START + spent + planned.get(&account).copied().unwrap_or_default()) / weight;
             let [family, class] = entry.groups().map(|it| self.turns.get(&(shot, it)).copied().unwrap_or(0));
             let turn = [REPETITION_TURNS * prospect.tries + family, class];
             ((prospect.tries > 0, entry.rank, share, turn, entry.count), entry.gap.id, shot)
@@ -203,9 +215,10 @@ impl<'a> Agenda<'a> {
         let choice = Some(shot.chosen(self.system, &entry.gap, tries));
         case.crash_points.push(CrashPoint { at_ns: moment.at_ns, choice });
         let length = shot.duration(self.system, tries).as_secs_f64() / real(case.time_limit_s.max(1));
+        let account = (shot, entry.is_calm);
         let estimate =
-            self.spent.get(&shot).map_or(work.mul_f64(0.5 + length), |&(spent, runs)| spent / runs);
-        (base, Trial { case, gap, shot }, estimate)
+            self.spent.get(&account).map_or(work.mul_f64(0.5 + length), |&(spent, runs)| spent / runs);
+        (base, Trial { case, gap, account }, estimate)
     }
 }
 
@@ -223,7 +236,17 @@ impl Entry {
     }
 }
 
+/// The roles that keep data on their disks, or may keep it in other servers that can crash. For the others, a
+/// crash of all servers is no worse than their own.
+fn stateful_roles(system: &System, gaps: &Gaps) -> SortedSet<u64> {
+    let may_crash = |host| system.servers.iter().any(|it| it.id == host && it.crashes().next().is_some());
+    gaps.values().filter(|it| it.gap.next.peer.is_none_or(may_crash)).map(|it| it.gap.role).collect()
+}
+
 /// How many untried moments a gap collects from runs with faults.
 const MOMENTS_AHEAD: usize = 3;
+const CALM_WEIGHT: u32 = 4;
+/// Every account begins with this work, so that a small program finishes the weighty ones first.
+const HEAD_START: Duration = Duration::from_secs(2);
 /// A gap's next try counts as so many tries in its family.
 const REPETITION_TURNS: usize = 4;

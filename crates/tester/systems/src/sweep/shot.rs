@@ -82,7 +82,11 @@ impl Shot {
 
     /// Its share of a budget. Random faults find long windows, and a crash does harm in the shortest.
     pub(super) fn weight(self) -> u32 {
-        if self.kind.is_crash() && self.extent != Extent::Long { 3 } else { 1 }
+        match self.extent {
+            Extent::Long => 1,
+            _ if self.kind.is_crash() => 4,
+            _ => 2,
+        }
     }
 
     /// Later tries in one gap have other durations.

@@ -23,8 +23,8 @@ pub(crate) struct Survey {
     began: Time,
     seed: u64,
     redaction: Redaction,
-    /// Hosts with one role have the same gaps.
-    roles: SortedMap<u32, u64>,
+    /// The [role](role_of) and the [name](name_of) of each host.
+    hosts: SortedMap<u32, (u64, u64)>,
     may_crash: Vec<u32>,
     /// By a hash of their unredacted labels, since redacting each message would be slow.
     calls: SortedMap<u64, Arc<Call>>,
@@ -52,7 +52,7 @@ pub(crate) struct Gap {
 pub(crate) struct Call {
     pub(crate) label: Label,
     /// The first host with which such a message was exchanged.
-    peer: Option<u32>,
+    pub(crate) peer: Option<u32>,
     /// Hashes of the peer's role with the whole label, with its first word, and with its verb.
     id: u64,
     pub(crate) family: u64,
@@ -100,7 +100,9 @@ impl Survey {
             began,
             seed,
             redaction: system.redaction.clone(),
-            roles: (1..hosts::HELPERS.end).map(|host| (host, role_of(system, host))).collect(),
+            hosts: (1..hosts::HELPERS.end)
+                .map(|it| (it, (role_of(system, it), name_of(system, it))))
+                .collect(),
             may_crash: crashing.map(|it| it.id).collect(),
             calls: SortedMap::new(),
             histories: SortedMap::new(),
@@ -127,14 +129,15 @@ impl Survey {
 
     fn note_activity(&mut self, step: &Step<'_>, Activity { messages, disk_use, .. }: Activity<'_>) {
         for (place, &(to, ref data)) in messages.iter().enumerate() {
-            let sent = self.call("send", data, Some(to));
+            let (is_reply, (role, name)) = (self.requests.contains(&(to, step.host)), self.hosts[&to]);
+            let sent = self.call("send", data, Some((to, if is_reply { role } else { name })));
             let family = sent.family;
             self.note_call(step, sent, (Some(to), messages.len() - place), 0);
-            if self.requests.contains(&(to, step.host)) {
+            if is_reply {
                 self.histories.entry(to).or_default().reply_family = family;
             } else {
                 self.requests.insert((step.host, to));
-                let received = self.call("receive", data, Some(step.host));
+                let received = self.call("receive", data, Some((step.host, self.hosts[&step.host].0)));
                 self.histories.entry(to).or_default().advance(received);
             }
         }
@@ -144,8 +147,9 @@ impl Survey {
         }
     }
 
-    fn call(&mut self, verb: &str, data: &[u8], peer: Option<u32>) -> Arc<Call> {
-        let role = peer.and_then(|peer| self.roles.get(&peer));
+    /// `peer` is a host, with the hash that stands for it in names.
+    fn call(&mut self, verb: &str, data: &[u8], peer: Option<(u32, u64)>) -> Arc<Call> {
+        let (peer, role) = peer.unzip();
         let key = hash(&(Label::new(verb, data, 0).text, role));
         if let Some(call) = self.calls.get(&key) {
             return Arc::clone(call);
@@ -170,7 +174,8 @@ impl Survey {
             return;
         }
         let previous = previous.unwrap_or_else(|| self.call("start", &[], None));
-        let role = self.roles.get(&host).copied().unwrap_or_default();
+        let (role, name) = self.hosts[&host];
+        let context = context ^ name;
         let id = u32::try_from(hash(&(role, previous.id, next.id)) >> 32).expect("it has 32 bits");
         let at_ns = at.as_nanos().saturating_sub(self.began.as_nanos());
         self.note_gap(Gap { id, role, previous, next }, Moment { at_ns, host, receiver, withheld, context });
@@ -249,11 +254,23 @@ impl Gap {
     }
 }
 
-/// Hosts have one role if only numbers tell their names apart, and the same faults may hit them.
+/// Hosts have one role if only numbers and their names tell their commands apart, and the same faults may hit
+/// them.
 pub(crate) fn role_of(system: &System, host: u32) -> u64 {
-    let server = system.servers.iter().find(|it| it.id == host);
-    let faults = server.iter().flat_map(|it| &it.faults).map(|&kind| system.fault_name(kind));
-    hash(&(system.name(host).replace(|it: char| it.is_ascii_digit(), ""), faults.collect::<SortedSet<_>>()))
+    let Some(server) = system.servers.iter().find(|it| it.id == host) else { return name_of(system, host) };
+    let commands = server.run.iter().map(|it| without_digits(&it.text.replace(&system.name(host), "")));
+    let faults = server.faults.iter().map(|&kind| system.fault_name(kind));
+    let service = server.service.as_ref().map(|it| without_digits(&it.name));
+    hash(&(commands.collect::<Vec<_>>(), faults.collect::<SortedSet<_>>(), service))
+}
+
+/// A database and a cache may have one role, but a request to one is no request to the other.
+fn name_of(system: &System, host: u32) -> u64 {
+    hash(&without_digits(&system.name(host)))
+}
+
+fn without_digits(text: &str) -> String {
+    text.replace(|it: char| it.is_ascii_digit(), "")
 }
 
 /// Words that are data give a program any number of gaps.

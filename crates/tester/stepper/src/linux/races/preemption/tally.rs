@@ -54,11 +54,12 @@ mod tests {
     fn the_last_line_of_a_path_gets_holds_although_each_request_has_only_one() {
         let (mut tally, random) = (Tally::default(), Random::new(1));
         let path: Vec<_> = (1..=6).map(|line| format!("main.py:{line}")).collect();
-        for _ in 0..120 {
-            if let Some(place) = path.iter().find(|place| tally.admits(place, &random)) {
+        // Half of the admitted traps lead to a hold. Without the tally, the last line would get about four.
+        for _ in 0..240 {
+            if let Some(place) = path.iter().find(|place| tally.admits(place, &random) && random.one_in(2)) {
                 tally.add(place);
             }
         }
-        assert!(tally.holds.len() == 6 && tally.holds.values().all(|&it| it >= 10), "{:?}", tally.holds);
+        assert!(tally.holds.len() == 6 && tally.holds.values().all(|&it| it >= 20), "{:?}", tally.holds);
     }
 }

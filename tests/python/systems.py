@@ -47,7 +47,7 @@ class InFolder(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.folder)
 
     def ovid(self, *words, status, prefix=(), **variables):
-        # Crash points triple the cost of a search. One that finds nothing needs them only if they are its subject.
+        # The sweep is most of a search's cost. One that finds nothing needs it only if it is the subject.
         if status != 1 and "--seeds" in words and not any("--crash-point" in str(it) for it in words):
             words = (*self.crash_points, *words)
         # Other tests use the other cores, and a second job would repeat the start and run seeds beyond a failure.

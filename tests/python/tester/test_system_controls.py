@@ -152,6 +152,30 @@ class Controls(WithServers):
         self.system(script, "name = 'store'\n[[servers]]\nrun = 'sleep 999'\nstart = false")
         self.passes()
 
+    def test_a_failure_after_a_wrong_request_is_not_blamed_on_the_system(self):
+        self.system("ask('n1'); control('explode', 'n1')", "")
+        self.assertIn("has used ovid-control wrongly", self.ovid("--seed", 1, status=2))
+
+    def test_a_delay_slows_replies_and_a_reset_ends_connections(self):
+        script = """
+            def took():
+                began = time.time()
+                same(ask("db"), "up")
+                return time.time() - began
+            control("delay", "db", "200")
+            assert took() > 0.2
+            control("delay", "db", "0")
+            assert took() < 0.1
+            link = socket.create_connection(("db", 80))
+            control("reset", "db")
+            try:
+                raise SystemExit(repr(link.recv(1)))
+            except ConnectionResetError:
+                pass
+        """
+        self.system(script, "name = 'db'")
+        self.passes()
+
     def test_a_check_of_readiness_is_excused_only_while_the_test_withholds_a_server(self):
         ready = """ready = "python3 -Sc 'import socket; socket.create_connection((\\"n2\\", 80))' && ! test -e bad" """
         self.system("ask('n1'); control('kill', 'n2')", f"count = 2\n{ready}", "progress-timeout = 2")

@@ -227,16 +227,20 @@ class Files(Saving):
         self.put("system.toml", FRAGILE)
         self.put("server", SERVER)
 
-    def test_a_failure_that_no_attempt_has_reproduced_is_never_reported_as_fixed(self):
+    def test_a_failure_that_no_attempt_has_reproduced_is_checked_with_more_seeds_than_it_took(self):
         self.put("system.toml", '[test]\nonce = "sh job"')
         self.put("job", "test $(od -An -N1 -tu1 /dev/urandom) -ne 7")
-        self.assertIn("the file cannot confirm a fix", self.find("--shrink-limit=0")["text"])
-        self.file.unlink()
-        self.assertIn("the file cannot confirm a fix", self.find("--shrink-limit=600")["text"])
-        self.edit("job", "-ne 7", "-ne 256")
-        self.assertIn("missed it even before any edit", self.message("--attempts=3", status=2))
-        self.edit(self.file, "weak = true", "")
-        self.saved("--attempts=3", status=0)
+        shown = self.find("--shrink-limit=0")
+        seeds = f"seeds = {max(30, 3 * shown['seed'])}\n"
+        self.assertIn("the file checks a fix with", shown["text"])
+        self.assertIn(seeds, self.file.read_text())
+        # This fix moves the failure to other seeds.
+        self.edit("job", "-ne 7", "-ne 8")
+        self.assertRegex(self.message("--attempts=1", status=1), r"still fails, in seed \d+")
+        self.edit("job", "-ne 8", "-ne 256")
+        # Versions 1 and 2 have this key instead.
+        self.edit(self.file, seeds, "weak = true\n")
+        self.assertIn("100 seeds passed too", self.message("--attempts=1", status=0))
 
     def test_a_trigger_that_fires_is_no_fix_if_it_has_never_caused_the_failure(self):
         server = SERVER.replace("exit 3", "date +moment=%s.%N | grep -f moment >&2 && exit 3")
@@ -248,8 +252,10 @@ class Files(Saving):
         shown = self.find("--shrink-limit=0")
         self.assertIn("[[faults]]", self.file.read_text())
         self.edit("server", "test -e", "sleep 0.01; test -e")
-        self.assertIn("missed it even before any edit", self.message("--attempts=4", status=2))
-        self.assertIn("the file cannot confirm a fix", shown["text"])
+        self.assertIn(
+            "only seeds can check this fix", self.message("--attempts=4", "--crash-points=0", status=0)
+        )
+        self.assertIn("the file checks a fix with", shown["text"])
 
     def test_a_saved_failure_runs_first_and_is_in_the_reports(self):
         shown = self.find()

@@ -32,7 +32,7 @@ class Register(InFolder):
     def test_a_seed_that_continues_from_a_snapshot_has_the_hash_of_its_replay(self):
         words = ["--seeds", 3, "--crash-points", 2, "--jobs", 1, "--json", "all.json"]
         said = self.ovid(*words, status=0, RUST_LOG="ovid_engine=debug")
-        # For the second seed, and for the crash points of the third.
+        # For the second seed, and for the sweep's two runs.
         self.assertEqual(said.count("restored a snapshot"), 3, said)
         continued = json.loads((self.folder / "all.json").read_text())["seeds"][1]
         self.assertEqual(self.report("--seed", 2, status=0)["seeds"][0]["hash"], continued["hash"])

@@ -1,8 +1,8 @@
 //! Which faults are left to try in which gaps, and in what order.
 //!
-//! Gaps whose calls have the same first words are probably the same code with other data, so such families take
-//! turns, and within them the rarest gap comes first. Each shot gets its share of the work, and the gaps that
-//! only faults reveal get a smaller one.
+//! Threads and data give one piece of code many gaps. So the [stages](Moment::stage) of the work take turns, then
+//! the families of gaps whose calls have the same first words, and within them the rarest gap comes first. Each
+//! shot gets its share of the work, and the gaps that only faults reveal get a smaller one.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(super) struct Agenda<'a> {
     rank: Rank<'a>,
     bases: Vec<Base>,
     entries: SortedMap<u32, Entry>,
-    /// The tries of each shot in each family and in each class of gaps.
+    /// The tries of each shot in each [group](Entry::groups).
     turns: SortedMap<(Shot, u64), usize>,
     /// The work of each account's runs, and their number.
     spent: SortedMap<Account, (Duration, u32)>,
@@ -74,8 +74,22 @@ pub(super) struct Trial {
     account: Account,
 }
 
-/// Lower is earlier: whether it is a repetition, the gap's rank, the shot's share so far, and the gap's turn.
-type Priority = (bool, u8, Duration, [usize; 2], u64);
+/// Lower is earlier.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    /// Whether the shot has been tried both in the gap and at the stage.
+    is_repetition: bool,
+    rank: u8,
+    /// The account's work so far, divided by its weight.
+    share: Duration,
+    turns: [usize; 2],
+    count: u64,
+    /// The place in the entry's moments.
+    place: usize,
+    base: usize,
+    gap: u32,
+    shot: Shot,
+}
 
 impl<'a> Agenda<'a> {
     pub(super) fn new(system: &'a System, shots: Vec<Shot>, rank: Rank<'a>) -> Self {
@@ -125,27 +139,25 @@ impl<'a> Agenda<'a> {
     }
 
     /// Chooses up to `most` runs. `budget` says how much work is left for a gap's first try, its second, and
-    /// so on.
+    /// so on. The first try of a gap that needs a fault counts as a second.
     pub(super) fn next_batch(&mut self, most: usize, budget: impl Fn(usize) -> Duration) -> Option<Batch> {
         let (mut planned, mut trials) = (SortedMap::new(), Vec::new());
-        let (mut first, mut total) = (None::<(usize, Priority)>, Duration::ZERO);
+        let (mut first, mut total) = (None::<Candidate>, Duration::ZERO);
         while trials.len() < most {
             let is_allowed = |tries| total < budget(tries);
-            let Some((priority, gap, shot)) = self.best(first.map(|it| it.0), &planned, is_allowed) else {
-                break;
-            };
+            let Some(best) = self.best(first.map(|it| it.base), &planned, is_allowed) else { break };
             // Another base may have better gaps than the rest of this one.
-            if first.is_some_and(|(_, first)| (priority.0, priority.1) > (first.0, first.1)) {
+            let first = *first.get_or_insert(best);
+            if (best.is_repetition, best.rank) > (first.is_repetition, first.rank) {
                 break;
             }
-            let (base, trial, estimate) = self.take(gap, shot, first.map(|it| it.0));
-            first.get_or_insert((base, priority));
+            let (trial, estimate) = self.take(best);
             *planned.entry(trial.account).or_default() += estimate;
             total += estimate;
             trials.push(trial);
         }
         trials.sort_by_key(|it| it.case.crash_points.last().map(|point| point.at_ns));
-        Some(Batch { work: self.bases[first?.0].work, trials })
+        Some(Batch { work: self.bases[first?.base].work, trials })
     }
 
     pub(super) fn note_result(&mut self, trial: &Trial, work: Duration, has_verdict: bool) {
@@ -182,57 +194,68 @@ impl<'a> Agenda<'a> {
         base: Option<usize>,
         planned: &SortedMap<Account, Duration>,
         is_allowed: impl Fn(usize) -> bool,
-    ) -> Option<(Priority, u32, Shot)> {
-        let candidates = self
-            .entries
-            .values()
-            .flat_map(|entry| entry.prospects.iter().map(move |(&shot, prospect)| (entry, shot, prospect)));
-        let candidates =
-            candidates.filter(|(entry, _, it)| is_allowed(it.tries) && entry.next(it, base).is_some());
-        let priorities = candidates.map(|(entry, shot, prospect)| {
+    ) -> Option<Candidate> {
+        let mut best = None;
+        for (entry, (&shot, prospect)) in
+            self.entries.values().flat_map(|it| it.prospects.iter().map(move |each| (it, each)))
+        {
+            if !is_allowed(prospect.tries + usize::from(!entry.is_calm)) {
+                continue;
+            }
             let account = (shot, entry.is_calm);
             let spent = self.spent.get(&account).map_or(Duration::ZERO, |it| it.0);
             let weight = shot.weight() * if entry.is_calm { CALM_WEIGHT } else { 1 };
             let share = (HEAD_START + spent + planned.get(&account).copied().unwrap_or_default()) / weight;
-            let [family, class] = entry.groups().map(|it| self.turns.get(&(shot, it)).copied().unwrap_or(0));
-            let turn = [REPETITION_TURNS * prospect.tries + family, class];
-            ((prospect.tries > 0, entry.rank, share, turn, entry.count), entry.gap.id, shot)
-        });
-        priorities.min()
+            let places =
+                prospect.left.iter().filter(|&&it| base.is_none_or(|base| entry.moments[it].0 == base));
+            let candidates = places.map(|&place| {
+                let [stage, family, class] =
+                    entry.groups(place).map(|it| self.turns.get(&(shot, it)).copied().unwrap_or(0));
+                Candidate {
+                    is_repetition: prospect.tries > 0 && stage > 0,
+                    rank: entry.rank,
+                    share,
+                    turns: [STAGE_TURNS * stage + family, class],
+                    count: entry.count,
+                    place,
+                    base: entry.moments[place].0,
+                    gap: entry.gap.id,
+                    shot,
+                }
+            });
+            best = candidates.chain(best).min();
+        }
+        best
     }
 
-    /// Returns the base of the trial, and an estimate of its work.
-    fn take(&mut self, gap: u32, shot: Shot, base: Option<usize>) -> (usize, Trial, Duration) {
-        let entry = self.entries.get_mut(&gap).expect("it is the best entry");
-        let place = entry.next(&entry.prospects[&shot], base).expect("it is the best prospect");
-        for group in entry.groups() {
+    /// Also returns an estimate of the trial's work.
+    fn take(&mut self, Candidate { place, base, gap, shot, .. }: Candidate) -> (Trial, Duration) {
+        let entry = self.entries.get_mut(&gap).expect("a candidate has an entry");
+        for group in entry.groups(place) {
             *self.turns.entry((shot, group)).or_default() += 1;
         }
-        let prospect = entry.prospects.get_mut(&shot).expect("it is the best prospect");
-        let ((base, moment), tries) = (entry.moments[prospect.left.remove(place)], prospect.tries);
+        let prospect = entry.prospects.get_mut(&shot).expect("a candidate has a prospect");
+        let tries = prospect.tries;
+        prospect.left.retain(|&other| other != place);
         prospect.tries += 1;
         let (mut case, work) = (self.bases[base].case.clone(), self.bases[base].work);
         let choice = Some(shot.chosen(self.system, &entry.gap, tries));
-        case.crash_points.push(CrashPoint { at_ns: moment.at_ns, choice });
+        case.crash_points.push(CrashPoint { at_ns: entry.moments[place].1.at_ns, choice });
         let length = shot.duration(self.system, tries).as_secs_f64() / real(case.time_limit_s.max(1));
         let account = (shot, entry.is_calm);
         let estimate =
             self.spent.get(&account).map_or(work.mul_f64(0.5 + length), |&(spent, runs)| spent / runs);
-        (base, Trial { case, gap, account }, estimate)
+        (Trial { case, gap, account }, estimate)
     }
 }
 
 impl Entry {
-    /// The place in a prospect's list of its next moment, which must be from `base` if that is set.
-    fn next(&self, prospect: &Prospect, base: Option<usize>) -> Option<usize> {
-        prospect.left.iter().position(|&place| base.is_none_or(|base| self.moments[place].0 == base))
-    }
-
-    /// Its family and its class.
-    fn groups(&self) -> [u64; 2] {
+    /// The stage of one of its moments, its family, and its class, which has only the verbs of its calls.
+    fn groups(&self, place: usize) -> [u64; 3] {
         let Gap { role, previous, next, .. } = &self.gap;
         let mixed = |previous: u64, next: u64| role ^ previous.rotate_left(1) ^ next.rotate_left(2);
-        [mixed(previous.family, next.family), mixed(previous.class, next.class).rotate_left(3)]
+        let class = mixed(previous.class, next.class).rotate_left(3);
+        [self.moments[place].1.stage, mixed(previous.family, next.family), class]
     }
 }
 
@@ -248,5 +271,5 @@ const MOMENTS_AHEAD: usize = 3;
 const CALM_WEIGHT: u32 = 4;
 /// Every account begins with this work, so that a small program finishes the weighty ones first.
 const HEAD_START: Duration = Duration::from_secs(2);
-/// A gap's next try counts as so many tries in its family.
-const REPETITION_TURNS: usize = 4;
+/// A try at a stage counts as so many in a family.
+const STAGE_TURNS: usize = 4;

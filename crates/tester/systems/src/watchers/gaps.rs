@@ -79,6 +79,9 @@ pub(crate) struct Moment {
     pub(crate) withheld: usize,
     /// A hash of what its name leaves out, such as earlier calls and replies. It may mean other code.
     pub(crate) context: u64,
+    /// A hash of the next call and of how far the host's work on its disk has come. It is coarser than the gap,
+    /// which also tells apart the orders in which threads take turns.
+    pub(crate) stage: u64,
 }
 
 /// What a host has done since it started.
@@ -166,7 +169,8 @@ impl Survey {
     fn note_call(&mut self, step: &Step<'_>, next: Arc<Call>, sent: (Option<u32>, usize), bytes: u64) {
         let (&Step { at, host, .. }, (receiver, withheld)) = (step, sent);
         let history = self.histories.entry(host).or_default();
-        let context = history.context(at, bytes);
+        let stage = history.stage(at, &next);
+        let context = history.context(stage, bytes);
         history.depth = if receiver.is_some() { 0 } else { history.depth.saturating_add(1) };
         (history.bytes, history.last_call) = (bytes, at);
         let previous = history.advance(Arc::clone(&next));
@@ -178,7 +182,10 @@ impl Survey {
         let context = context ^ name;
         let id = u32::try_from(hash(&(role, previous.id, next.id)) >> 32).expect("it has 32 bits");
         let at_ns = at.as_nanos().saturating_sub(self.began.as_nanos());
-        self.note_gap(Gap { id, role, previous, next }, Moment { at_ns, host, receiver, withheld, context });
+        self.note_gap(
+            Gap { id, role, previous, next },
+            Moment { at_ns, host, receiver, withheld, context, stage: stage ^ role },
+        );
     }
 
     fn note_gap(&mut self, gap: Gap, moment: Moment) {
@@ -205,10 +212,16 @@ impl History {
         previous
     }
 
-    fn context(&self, now: Time, bytes: u64) -> u64 {
-        let sizes = [self.depth.into(), self.bytes, bytes].map(|it: u64| it.checked_ilog(4));
-        let has_rested = now.since(self.last_call).as_millis() >= REST_MS;
-        hash(&(self.earlier_family, self.reply_family, sizes, has_rested))
+    fn stage(&self, now: Time, next: &Call) -> u64 {
+        let has_rested = self.depth > 0 && now.since(self.last_call).as_millis() >= REST_MS;
+        // A reply means little without its request.
+        let request = self.previous.as_ref().filter(|it| next.peer.is_some() && it.label.verb() == "receive");
+        hash(&(next.family, request.map(|it| it.family), self.depth.checked_ilog(4), has_rested))
+    }
+
+    fn context(&self, stage: u64, bytes: u64) -> u64 {
+        let sizes = [self.bytes, bytes].map(|it| it.checked_ilog(4));
+        hash(&(stage, self.earlier_family, self.reply_family, sizes))
     }
 }
 

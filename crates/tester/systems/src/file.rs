@@ -159,11 +159,6 @@ impl System {
         Choices { requests: has_load && !is_whole_test, faults: !self.faults().is_empty() }
     }
 
-    /// Whether a run is judged at its end too, and not only by its commands as they run.
-    pub(crate) fn has_final_checks(&self) -> bool {
-        self.has_workload() || self.test.has_checks()
-    }
-
     /// Whether the whole load of a seed is over when its suites have ended.
     pub(crate) fn has_only_suites(&self, seed: u64) -> bool {
         let drivers = self.test.drivers(seed);

@@ -78,7 +78,7 @@ impl Tester<'_> {
             self.watchers().survey = Some(Survey::new(self.system, self.seed, origin, points));
         }
         if !points.is_empty() {
-            self.spawn(self.clone().inject_chosen(limit, schedule.is_one_of_many));
+            self.spawn(self.clone().inject_chosen(limit));
         }
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
             let [start, due] = [fault.at_us - fault.gap_us, fault.at_us]

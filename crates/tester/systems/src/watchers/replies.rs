@@ -68,12 +68,6 @@ impl Replies {
         !self.healthy_kinds.is_empty()
     }
 
-    /// Whether the latest reply is no sign of a system that works.
-    pub(crate) fn is_doubtful(&self) -> bool {
-        let is_unfamiliar = |it: &Label| !self.healthy_kinds.contains(it.family());
-        self.refusal().is_some() || self.latest[1].as_ref().is_some_and(is_unfamiliar)
-    }
-
     /// Begins to collect the replies for an [`Answer`], which comes after the faults.
     pub(crate) fn listen(&mut self) {
         (self.kinds, self.latest) = (Some(SortedSet::new()), [None, None]);

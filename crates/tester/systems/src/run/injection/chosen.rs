@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
-use ovid_cluster::{FOREVER, Fault, News};
+use ovid_cluster::{FOREVER, Fault};
 
 use crate::run::Tester;
 use crate::sweep::shot::{Shot, Targets};
 use crate::watchers::gaps::Survey;
 
 impl Tester<'_> {
-    pub(super) async fn inject_chosen(self, limit: Time, may_end_early: bool) -> anyhow::Result<()> {
+    pub(super) async fn inject_chosen(self, limit: Time) -> anyhow::Result<()> {
         let is_reached = || self.survey().reached.is_some();
         while !self.survey().targets.is_empty() || is_reached() {
             self.wait(FOREVER, |_| is_reached()).await;
@@ -28,17 +28,9 @@ impl Tester<'_> {
             self.wait(limit, |cluster| cluster.recovery().is_over() || is_reached()).await;
             self.wait(limit.min(self.now() + OBSERVATION), |_| is_reached()).await;
         }
+        // A workload can end now, but the user's commands may notice a loss only at their end.
         if !self.system.has_test() {
-            // A workload can end now, but the user's checks may expect the whole load.
             self.cluster().set_calm_until(FOREVER);
-        } else if !self.system.has_final_checks() && self.now() < limit {
-            // The commands themselves notice a loss, and most do so at once. But a failure must be the same
-            // run as its replay, which does not end early.
-            let is_whole = ovid_engine::hash(&self.now().as_nanos()).is_multiple_of(WHOLE_RUN_EVERY);
-            let is_served = !self.watchers().replies.is_doubtful();
-            if may_end_early && !is_whole && is_served && !self.cluster().seen.sanitizers.is_failure() {
-                self.cluster().tell(News::Done);
-            }
         }
         Ok(())
     }
@@ -78,6 +70,5 @@ impl Tester<'_> {
     }
 }
 
-/// A run that ends early does so this long after the first reply.
+/// A workload ends this long after the first reply.
 const OBSERVATION: Duration = Duration::from_secs(1);
-const WHOLE_RUN_EVERY: u64 = 8;

@@ -136,7 +136,7 @@ class Course:
             if folder := self.solutions.get((language, lab)):
                 name = REPLAYED_TESTS[lab]
                 with ThreadPoolExecutor(2) as pool:
-                    words = (platform, lab, self.built(folder), "--virtual-time", "-k", name)
+                    words = (platform, lab, self.built(folder), "--virtual-time", "--search=0", "-k", name)
                     runs = [pool.submit(self.grade, *words) for _ in range(RUNS)]
                     seen = {
                         (test["verdict"], test["remark"]) for run in runs for test in run.result().values()

@@ -221,7 +221,8 @@ def make_parser() -> argparse.ArgumentParser:
         type=zero_or_more,
         default=search.SCRIPTS,
         metavar="N",
-        help=f"how many more scripts each generated test searches in virtual time (default: {search.SCRIPTS})",
+        help="how many more scripts each generated test searches in virtual time, or runs for Gossip Glomers "
+        f"(default: {search.SCRIPTS})",
     )
     how.add_argument(
         "--unsearched",

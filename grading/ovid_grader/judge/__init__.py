@@ -6,7 +6,8 @@ The sandbox's supervisor (`jail.py`) is forked from a preloaded interpreter (`fo
 (`inside.py`) sets up the file system (`view.py`) and runs the master. `verdict.py` and the lab's model judge the run,
 `decision.py` gives the test its verdict, `hidden_tests.py` redacts the result, and `reports.py` formats it. For Gossip
 Glomers, `maelstrom_run.py` starts `ovid maelstrom test --for-grader` in place of the master, and reads its result as
-JSON. `handout.py` and `starters.py` write what students receive.
+JSON. It searches with the runs of `lab/maelstrom_search.py`. `handout.py` and `starters.py` write what students
+receive.
 
 The search (`judge/search.py`) runs more scripts for each generated test. Their `disrupt` lines hand control to the
 master's adversary, which sees each step's messages while they are still on the wire, and injects faults as ordinary

@@ -22,9 +22,10 @@ DELAYED_HOPS = 6
 ANSWER_SECONDS = 2.0
 # A round of `quorum` that is answered at the last moment.
 ROUND_SECONDS = 35.0
-# For `ovid maelstrom test`: its default time limit, and the time for starting, healing, last reads and the checker.
+# For `ovid maelstrom test`: its default time limit, and the time for starting, healing, last reads, the checker and
+# the search.
 TIME_LIMIT = re.compile(r"--time-limit[ =](\d+(?:\.\d+)?)")
-CHALLENGE_SECONDS, RECOVERY_SECONDS = 60.0, 20.0
+CHALLENGE_SECONDS, RECOVERY_SECONDS = 60.0, 30.0
 
 
 def of_tests(cases: list[Case], lab: str, paces: list[str], limit_seconds: float) -> float:

@@ -10,22 +10,27 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any
 
-from ovid_grader.judge import replay, second_opinion, verdict
+from ovid_grader.judge import decision, replay, second_opinion, verdict
+from ovid_grader.judge.decision import Step, Trust
 from ovid_grader.judge.findings import (
+    BREAKPOINT,
     FIGURE,
     INTERNAL,
     INVALID,
     KILLED,
     REPEAT,
+    SANITIZER,
     Blame,
     Finding,
     for_operator,
     notes,
 )
 from ovid_grader.judge.submission import Submission
-from ovid_grader.judge.tester import NO_VISIT, Attempt, Settings, Tester, Visit
+from ovid_grader.judge.tester import NO_VISIT, Attempt, Search, Settings, Tester, Visit
+from ovid_grader.lab import maelstrom_search
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import Violation
+from ovid_grader.lab.lab_model import is_generated
 from ovid_grader.lab.maelstrom_lab import FIGURES, PROGRAM, MaelstromCase, MaelstromLab
 from ovid_grader.sandbox.order import Finished, Limits
 from ovid_master.system import own_program, process
@@ -41,13 +46,13 @@ LATENCIES = {"median", "maximum"}
 class MaelstromTester(Tester):
     """The tester of Gossip Glomers. Tests with the same arguments share a run."""
 
+    search_unit = "run"
+
     def __init__(self, lab: MaelstromLab, submission: Submission, settings: Settings) -> None:
         super().__init__(submission, settings)
-        self._timed = {
-            case.script
-            for case in lab.cases()
-            if isinstance(case, MaelstromCase) and LATENCIES & set(case.below)
-        }
+        cases = [case for case in lab.cases() if isinstance(case, MaelstromCase)]
+        self._timed = {case.script for case in cases if LATENCIES & set(case.below)}
+        self._limited = {case.script for case in cases if set(case.below.values()) - {None}}
         self._lock = threading.Lock()
         self._runs: dict[object, Future[Finished]] = {}
         self._counts: Counter[tuple[str, int | None]] = Counter()
@@ -70,13 +75,71 @@ class MaelstromTester(Tester):
             return attempt
         return second_opinion.after_limit(attempt, self._attempt(replace(case, seed=None), logs_calls=False))
 
-    def _attempt(self, case: Case, logs_calls: bool, visit: Visit = NO_VISIT) -> Attempt:
+    def has_search(self, case: Case) -> bool:
+        """The tests of a run that has limits on its figures have none. They judge exactly that run."""
+        return self.settings.search_scripts > 0 and case.script not in self._limited
+
+    def search(self, case: Case, passed: Attempt) -> Search:
+        """Carries out the runs that belong to a test and its seed, until one fails."""
+        trials = maelstrom_search.runs(case, self.settings.search_scripts)
+        found, may_hurry = Search(0, [], planned=len(trials)), True
+        for number, trial in enumerate(trials, 1):
+            if may_hurry:
+                attempt = self._attempt(maelstrom_search.hurried(trial), logs_calls=False, is_traced=False)
+                obstacle = attempt.virtual and attempt.virtual.obstacle(False)
+                may_hurry = attempt.correct and not obstacle
+            # Only a run with the test's whole time for recovery can fail it.
+            if not may_hurry:
+                attempt, obstacle = self._confirmed(trial)
+            if attempt.interrupted or not attempt.did_run:
+                return replace(found, stop=(trial, attempt))
+            if not obstacle and not attempt.correct and (attempt.is_unsafe or not attempt.undecided):
+                flags = f"the search found this with its run {number}: {trial.script}"
+                return Search(number, notes(flags, *attempt.despite()), (trial, attempt))
+            attempt.drop_traces()
+            if obstacle:
+                # The other runs would end in the same way.
+                return replace(found, obstacle=f"in its run {number}, {obstacle}")
+            found.scripts += 1
+            if attempt.undecided:
+                found.findings += notes(f"in the search's run {number}, {attempt.undecided}")
+            if all(each.kind != SANITIZER for each in (*passed.findings, *found.findings)):
+                found.findings += [each for each in attempt.findings if each.kind == SANITIZER]
+            if attempt.case and any(each.kind == BREAKPOINT for each in attempt.findings):
+                self.at_breakpoint.setdefault(case.name, attempt.case)
+        return found
+
+    def _confirmed(self, trial: Case) -> tuple[Attempt, str | None]:
+        """A run of the search, which is repeated if it fails, and why it says nothing about the nodes."""
+        first, second = self._attempt(trial, logs_calls=False, is_traced=False), None
+        trust = decision.trust(first, None, has_power_loss=False)
+        if trust.step is Step.REPEAT:
+            second = self._attempt(trial, self.wants_call_log(trial))
+            trust = decision.trust(first, second, has_power_loss=False)
+        counting = first
+        # If the two runs are the same, the second one is shown, because it has the trace.
+        if second is not None and (trust.step is Step.TAKE_SECOND or trust == Trust(Step.TAKE_FIRST)):
+            counting = second
+        elif second is not None:
+            second.drop_traces()
+        if trust.is_unrepeatable:
+            counting.is_unrepeatable = True
+            counting.findings += notes(f"this run cannot be replayed: {trust.doubt}")
+        if trust.step is Step.FALL_BACK:
+            return counting, trust.doubt
+        if counting.virtual is None:
+            return counting, counting.cause.text if counting.cause else None
+        return counting, None if counting.is_unsafe else counting.virtual.obstacle(False)
+
+    def _attempt(
+        self, case: Case, logs_calls: bool, visit: Visit = NO_VISIT, is_traced: bool = True
+    ) -> Attempt:
         assert isinstance(case, MaelstromCase)
         if not self.submission.stepper:
             return Attempt.unavailable(
                 f"the ovid program was not found. Install it, or set its path in {own_program.VARIABLE}"
             )
-        traces_to = self.new_trace_folder(logs_calls or visit is not NO_VISIT)
+        traces_to = self.new_trace_folder(logs_calls or visit is not NO_VISIT) if is_traced else None
         with self._lock:
             self._counts[case.name, case.seed] += 1
             number = self._counts[case.name, case.seed]
@@ -89,7 +152,7 @@ class MaelstromTester(Tester):
             arguments = f"--syscall-log {arguments}"
         # The n-th run of a test is that of all others with its arguments, unless each has a trace of its own.
         finished = self._finished((traces_to, arguments, number), arguments, traces_to, visit)
-        attempt = judge(finished, case.below, self.settings.limits)
+        attempt = judge(finished, case.below, self.settings.limits, is_generated(case))
         attempt.add_reports(finished.outcome.sanitizers, self.settings.sanitizers_count)
         attempt.traces, attempt.case = traces_to, None if case.seed is None else case
         if case.seed is None:
@@ -135,7 +198,9 @@ def with_seed(arguments: str, number: int) -> str:
     return f"--seed {number} {arguments}"
 
 
-def judge(finished: Finished, below: dict[str, float | None], limits: Limits) -> Attempt:
+def judge(
+    finished: Finished, below: dict[str, float | None], limits: Limits, is_search: bool = False
+) -> Attempt:
     """What a run says about a test that wants some figures to stay below some numbers."""
     outcome = finished.outcome
     cause = verdict.stopped(outcome, limits)
@@ -154,6 +219,10 @@ def judge(finished: Finished, below: dict[str, float | None], limits: Limits) ->
     if "stopped" in result:
         return Attempt.stopped(result["stopped"])
     attempt = _of_result(attempt, result, outcome.status == 0, below)
+    if is_search and not (attempt.correct or attempt.undecided or _is_mistake(result)):
+        attempt.undecided = _shown(
+            "\n".join(["no answer was wrong, but some were missing", *result["findings"]])
+        )
     attempt.add_breakpoint((result["replay"] or {}).get("breakpoint"))
     return attempt
 
@@ -185,6 +254,13 @@ def _of_result(
         # If virtual time has ended the run or a node, the operations may only show that.
         attempt.is_unsafe = not (attempt.virtual and attempt.virtual.obstacle(not all(is_about_answers)))
     return attempt
+
+
+def _is_mistake(result: dict[str, Any]) -> bool:
+    """Whether a run counts in the search. Correct nodes may fail requests in a short run with much contention."""
+    results = result["results"]
+    has_wrong_answer = any(finding["operations"] for finding in results["findings"])
+    return has_wrong_answer or bool(result["trouble"]) or INTERRUPTED in results["remarks"]
 
 
 def _is_undecided(results: dict[str, Any]) -> bool:

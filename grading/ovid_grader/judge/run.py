@@ -278,7 +278,9 @@ class Runner:
         search = self.tester.search(seeded, own)
         checks.searched = search.scripts
         if search.stop is None:
-            passed.remark += f"; searched {search.scripts} more script{'s' * (search.scripts != 1)}"
+            passed.remark += (
+                f"; searched {search.scripts} more {self.tester.search_unit}{'s' * (search.scripts != 1)}"
+            )
             passed.findings += search.findings
             if search.scripts == search.planned:
                 checks.finished.append(Check.SEARCH)

@@ -198,6 +198,8 @@ class Search:
 class Tester(ABC):
     """Runs the tests of one kind of lab against one submission."""
 
+    search_unit = "script"  # what a result calls one step of the search
+
     def __init__(self, submission: Submission, settings: Settings) -> None:
         self.submission = submission
         self.settings = replace(settings, limits=container.fit(settings.limits, container.memory_max()))

@@ -91,7 +91,7 @@ class TimedServer(InVirtualTime):
 
 class TimedNode(WithNode):
     def test_a_limit_of_virtual_time_alone_is_excused(self):
-        test = self.grade_node("--virtual-time", LITTLE_MEMORY, before=TIMED + "explore(0.1)")
+        test = self.grade_node("--virtual-time", "--search=0", LITTLE_MEMORY, before=TIMED + "explore(0.1)")
         self.assertEqual(test["verdict"], "correct", test["explanation"])
         self.assertIn(FALLBACK, test["explanation"])
 

@@ -20,8 +20,8 @@ from grading_support import CHECKOUT, PATIENCE_SECONDS, InSandbox, WithFolder, g
 
 from ovid_grader.commands import lab_check
 from ovid_grader.judge.maelstrom_run import judge, with_seed
-from ovid_grader.lab import maelstrom_lab
-from ovid_grader.lab.cases import UsageError
+from ovid_grader.lab import maelstrom_lab, maelstrom_search
+from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.report.reports import render
 from ovid_grader.sandbox.order import Limits, Outcome
 from ovid_grader.sandbox.sandbox import Finished
@@ -43,7 +43,7 @@ class Challenges(WithFolder):
         lab = maelstrom_lab.find("glomers")
         names = dict.fromkeys(case.name.partition("/")[0] for case in lab.cases())
         self.assertEqual(" ".join(names), "1 2 3a 3b 3c 3d 3e 4 5a 5b 5c 6a 6b 6c")
-        self.assertEqual(len(lab_check.wrong_ones(lab.folder, lab.cases())), 3)
+        self.assertEqual(len(lab_check.wrong_ones(lab.folder, lab.cases())), 4)
 
     def test_some_of_them(self) -> None:
         done = grade("--lab", "glomers-3d", "--list")
@@ -86,6 +86,22 @@ class Challenges(WithFolder):
             with self.subTest(text), self.assertRaises(UsageError) as raised:
                 maelstrom_lab.find(str(self.folder)).cases()
             self.assertIn(wanted, str(raised.exception))
+
+
+class SearchRuns(unittest.TestCase):
+    def runs(self, arguments: str, seed: int = 1) -> list[Case]:
+        return maelstrom_search.runs(Case("1/valid", "", arguments, "", seed=seed), 4)
+
+    def test_they_keep_the_faults_the_latency_and_the_arguments_of_the_nodes(self) -> None:
+        for run in self.runs("--rate=7 --seed 3 --node-count 2 --latency 100 --nemesis kill -- --rate 9"):
+            self.assertRegex(run.script, "^--node-count 2 --nemesis kill .* --latency 100 .* -- --rate 9$")
+            self.assertEqual((run.script.count("--rate"), run.script.count("--seed")), (2, 0))
+
+    def test_the_seed_decides_them_and_a_large_cluster_has_fewer(self) -> None:
+        self.assertEqual(self.runs("-w echo"), self.runs("-w echo"))
+        self.assertNotEqual(self.runs("-w echo"), self.runs("-w echo", seed=2))
+        clusters = ("--node-count 1", "--nodes n1,n2,n3", "", "--node-count 25")
+        self.assertEqual([len(self.runs(each)) for each in clusters], [4, 3, 2, 1])
 
 
 class Verdicts(unittest.TestCase):

@@ -5,8 +5,12 @@ import os
 import platform
 import sys
 import unittest
+from unittest import mock
 
+import packages  # noqa: F401
 from grading_support import CHECKOUT, InSandbox, grade
+
+from ovid_grader.judge.replay_file import ReplayFile
 
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
 CHALLENGES = {"1": {"run": "-w unique-ids --node-count 2 --rate 20 --time-limit 1"}}
@@ -31,6 +35,13 @@ try:
     os.write(os.open(f"/proc/{{os.getppid()}}/fd/1", os.O_WRONLY), b"forged")
 except OSError:
     print("refused", file=sys.stderr)
+"""
+REFUSES = """
+def dumps(reply, plain=json.dumps):
+    if {is_crowded}:
+        reply["body"].update(type="error", code=11)
+    return plain(reply)
+json.dumps = dumps
 """
 
 
@@ -74,9 +85,9 @@ class RealTime(WithNode):
 @unittest.skipUnless(platform.machine() in ("x86_64", "aarch64"), "virtual time needs x86-64 or aarch64")
 class VirtualTime(WithNode):
     def test_a_seed_decides_the_run(self):
-        runs = [self.grade_node("--virtual-time", "--seed", seed) for seed in (1, 1, 2)]
+        runs = [self.grade_node("--virtual-time", "--search=1", "--seed", seed) for seed in (1, 1, 2)]
         self.assertEqual({test["verdict"] for test in runs}, {"correct"}, self.done.stdout)
-        self.assertRegex(runs[0]["remark"], "^virtual, hash [0-9a-f]{16}$")
+        self.assertRegex(runs[0]["remark"], "^virtual, hash [0-9a-f]{16}; searched 1 more run$")
         self.assertEqual(runs[0]["remark"], runs[1]["remark"])
         self.assertNotEqual(runs[0]["remark"], runs[2]["remark"])
 
@@ -90,6 +101,9 @@ class VirtualTime(WithNode):
 
     def test_a_node_that_needs_a_socket_is_graded_in_real_time(self):
         test = self.grade_node("--virtual-time", before="import socket; socket.socket()")
+        self.assertEqual(test["verdict"], "not run", test["explanation"])
+        self.assertIn("the search did not finish: in its run 1, n", test["explanation"])
+        test = self.grade_node("--virtual-time", "--unsearched=pass", before="import socket; socket.socket()")
         self.assertEqual(test["verdict"], "correct", test["explanation"])
         self.assertRegex(
             test["explanation"],
@@ -103,3 +117,39 @@ class VirtualTime(WithNode):
         self.grade_node("--virtual-time", "--power-loss")
         self.assertEqual(self.done.returncode, 2)
         self.assertIn("--power-loss: this lab's tester cannot simulate it", self.done.stderr)
+
+
+@unittest.skipUnless(platform.machine() in ("x86_64", "aarch64"), "virtual time needs x86-64 or aarch64")
+class Search(WithNode):
+    def test_a_skipped_offset_loses_its_point_and_replays(self):
+        # A cheaper own run than that of 5b, with the same search. A constant latency cannot show the mistake.
+        run = "-w kafka --node-count 2 --latency 2 --rate 10000 --time-limit 1 --recovery 1"
+        (self.folder / "lab").mkdir()
+        (self.folder / "lab" / "challenges.json").write_text(json.dumps({"5b": {"run": run}}))
+        wrong = CHECKOUT / "labs" / "glomers" / "wrong" / "skips-unwritten-offset.patch"
+        report, file = self.folder / "report.json", self.folder / "replay.json"
+        words = [wrong, "--lab", self.folder / "lab", "--virtual-time", "--report", f"json={report}"]
+        variables = {**os.environ, "OVID_BIN": OVID}
+        said = grade(*words, env=variables).stdout
+        self.assertIn("0 of 1 points", said)
+        self.assertRegex(said, r"polled offset \d+ of key \d+ .* had a message at offset")
+        self.assertRegex(said, r"the search found this with its run \d: -w kafka .* --key-count 1 ")
+        (test,) = json.loads(report.read_text())["tests"]
+        failed, run_hash = test["failed_run"], test["checks"]["hash"]
+        self.assertIn(f"-k 5b/valid --hash {run_hash}", said)
+        file.write_text(ReplayFile("lab", "5b/valid", failed["seed"], run_hash, {}, failed["script"]).text())
+        done = grade(*words, "--replay", file, env=variables)
+        self.assertIn(f"this is the recorded run (hash {run_hash})", done.stdout + done.stderr)
+        self.assertIn("5b/valid wrong", done.stdout)
+
+    def test_a_node_that_exits_fails_but_one_that_refuses_does_not(self):
+        # The test's own run has two clients, and those of the search have more.
+        is_crowded = 'int(message["src"][1:]) > 2'
+        test = self.grade_node("--virtual-time", id=f"sys.exit(3) if {is_crowded} else random.random()")
+        self.assertEqual(test["verdict"], "wrong", test["explanation"])
+        self.assertRegex(test["explanation"], "(?s)exit status: 3.*the search found this with its run 1")
+        with mock.patch.dict(CHALLENGES["1"], run=CHALLENGES["1"]["run"] + " --availability total"):
+            refusal = REFUSES.format(is_crowded=is_crowded)
+            test = self.grade_node("--virtual-time", "--search=1", before=refusal)
+        self.assertEqual(test["verdict"], "correct", test["explanation"])
+        self.assertIn("no answer was wrong, but some were missing", test["explanation"])

@@ -102,7 +102,7 @@ class Commands(InFolder):
 class Glomers(test_glomers_graded.WithNode):
     def test_they_are_a_note_unless_they_count(self):
         for words, verdict in (([], "correct"), (["--sanitizers=fail"], "wrong")):
-            test = self.grade_node("--virtual-time", *words, before=PRINT)
+            test = self.grade_node("--virtual-time", "--search=1", *words, before=PRINT)
             (finding,) = (each for each in test["findings"] if each["kind"] == "sanitizer")
             self.assertEqual(test["verdict"], verdict)
             check_text(self, finding["text"], 8)

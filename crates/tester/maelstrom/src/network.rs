@@ -28,6 +28,8 @@ pub enum Distribution {
     Uniform,
     /// Exponential: mostly short delays, with a few long ones.
     Exponential,
+    /// Nine of ten messages are fast, and the tenth takes up to 18 times the mean.
+    Stragglers,
 }
 
 impl Latency {
@@ -39,6 +41,11 @@ impl Latency {
             Distribution::Constant => self.mean,
             Distribution::Uniform => rng.duration(Duration::ZERO, self.mean * 2),
             Distribution::Exponential => exponential(self.mean, rng),
+            // Some bugs need a whole exchange to overtake one message, which the other tails make rare.
+            Distribution::Stragglers => {
+                let max = if rng.below(10) == 0 { self.mean * 18 } else { self.mean * 2 / 9 };
+                rng.duration(Duration::ZERO, max)
+            }
         }
     }
 }
@@ -226,10 +233,10 @@ mod tests {
     #[test]
     fn each_distribution_has_the_configured_mean() {
         let mut rng = Rng::new(3);
-        for distribution in [Distribution::Constant, Distribution::Uniform, Distribution::Exponential] {
+        for distribution in Distribution::value_variants().iter().copied() {
             let latency = Latency { mean: Duration::from_millis(100), distribution };
-            let sum: Duration = (0..10_000).map(|_| latency.draw(&mut rng)).sum();
-            let mean_ms = (sum / 10_000).as_millis();
+            let sum: Duration = (0..100_000).map(|_| latency.draw(&mut rng)).sum();
+            let mean_ms = (sum / 100_000).as_millis();
             assert!((95..=105).contains(&mean_ms), "{distribution:?}: {mean_ms} ms");
         }
     }

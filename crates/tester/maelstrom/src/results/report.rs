@@ -113,6 +113,7 @@ pub(crate) fn print_for_grader(report: &Report, run: &Run, replay: Option<&Value
         "summary": report.summary(),
         "findings": report.shown_findings().collect::<Vec<_>>(),
         "details": details(report, run).join("\n"),
+        "trouble": report.trouble,
         "results": report.json(),
         "replay": replay,
     });

@@ -110,6 +110,22 @@ class Windows(InFolder):
         self.write("kill", worker, "assert stored() == stored('copy')")
         self.assertIn("between `send update` to store and `send update` to copy", self.fails())
 
+    def test_a_kill_never_loses_only_a_message_in_the_middle(self):
+        worker = """if not os.path.exists("sent"):
+    store, copy = [socket.create_connection((host, 8000)) for host in ("store", "copy")]
+    open("sent", "w").write("x")
+    store.sendall(b"begin"), copy.sendall(b"put"), store.sendall(b"commit")"""
+        self.write("kill", worker, "assert stored() != ['begincommit'] or stored('copy') == ['put']")
+        self.assertRegex(self.ovid("--seeds=2", "--crash-points=6", status=0), r"(\d) of \1 with kill")
+
+    def test_a_power_loss_takes_what_a_restart_has_read_and_not_synced(self):
+        worker = """os.fsync(os.open(".", 0)) if open("log", "a") else 0
+if not open("log").read():
+    with open("log", "a", 1) as log: print(os.urandom(4).hex(), file=log); os.fsync(log)
+call(open("log").read()), call("list")"""
+        self.write('kill", "power-loss', worker, "assert len(set(stored())) <= 1")
+        self.assertIn("with unsynced writes from before a kill", self.fails())
+
     def test_a_reset_loses_a_reply_of_a_server_that_has_no_faults(self):
         worker = """while True:
     try: call("charge"); break
@@ -186,7 +202,7 @@ class RareWork(InFolder):
 
     def test_a_fault_that_has_no_moment_is_not_swept(self):
         self.edit("system.toml", '"kill"', '"clock-jump"')
-        seeds = self.report(*SEARCH, "--crash-points", 7, status=2)["seeds"]
+        seeds = self.report(*SEARCH, "--crash-points", 7, status=0)["seeds"]
         self.assertEqual([seed["crash_points_tried"] for seed in seeds], [0, 0])
 
     def test_a_point_that_is_never_reached_is_no_pass(self):

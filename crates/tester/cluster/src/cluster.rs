@@ -158,6 +158,9 @@ struct Conditions {
     is_disk_full: bool,
     are_syncs_failing: bool,
     calendar_offset_ms: i64,
+    /// Of its messages, by a fault and by the test.
+    delay_ms: u64,
+    ordered_delay_ms: u64,
 }
 
 struct Process {

@@ -37,6 +37,8 @@ pub struct Fault {
     /// The last so many messages of a victim's step count as not sent yet, if the fault begins
     /// right after that step. A crash loses them, and a pause delays them.
     pub withheld: usize,
+    /// Whether a power loss takes all unsynced changes, instead of a random part.
+    pub takes_all: bool,
     /// For the choices that depend on the state of the victim.
     pub seed: u64,
     pub text: String,
@@ -60,6 +62,7 @@ impl Fault {
             after: 0,
             after_disk_us: None,
             withheld: 0,
+            takes_all: false,
             seed: 0,
             text: String::new(),
         }

@@ -16,6 +16,11 @@ pub(crate) fn is_test(host: u32) -> bool {
     !is_server(host) && !is_client(host)
 }
 
+/// Whether faults leave the links of a host alone, because it operates or judges the cluster.
+pub fn is_spared(host: u32) -> bool {
+    is_test(host) && host <= CHECKER
+}
+
 /// The default name. The file may give a server [another](crate::blueprint::Layout::name).
 pub fn name(host: u32) -> String {
     match host {

@@ -277,10 +277,17 @@ impl Engine {
 
     /// Kills all processes of a host, and describes the unsynced changes that are lost.
     pub fn lose_power(&mut self, host: u32) -> Vec<String> {
+        self.cut_power(host, false)
+    }
+
+    /// Like [`Engine::lose_power`]. With `takes_all`, no unsynced change is spared.
+    pub fn cut_power(&mut self, host: u32, takes_all: bool) -> Vec<String> {
         self.kill(host);
         let Some(files) = self.files_of(host) else { return Vec::new() };
         let seed = hash(&(self.settings.seed, host, self.now.as_nanos(), "power"));
-        files.lose_power(self.now.as_nanos(), seed).unwrap_or_else(|error| {
+        let now_ns = self.now.as_nanos();
+        let losses = if takes_all { files.lose_all_unsynced(now_ns) } else { files.lose_power(now_ns, seed) };
+        losses.unwrap_or_else(|error| {
             let what = format!("left unsynced writes that could not be discarded ({error})");
             self.emit(self.now, host, Event::Notice(Notice::Refused(what)));
             Vec::new()
@@ -335,6 +342,14 @@ impl Engine {
     pub fn set_paused(&mut self, host: u32, is_paused: bool) {
         if let Some(process) = self.running.get_mut(&host) {
             process.is_paused = is_paused;
+        }
+    }
+
+    /// Takes back the last messages of a host that is about to crash, if they have gone to these receivers.
+    /// They stay if the host has mapped files, which may already record them as sent.
+    pub fn retract(&mut self, host: u32, receivers: &[u32]) {
+        if !self.files_of(host).is_some_and(|files| files.has_mappings()) {
+            self.network().retract(host, receivers);
         }
     }
 

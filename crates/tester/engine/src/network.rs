@@ -82,6 +82,9 @@ pub struct Network {
     messages: Vec<(u32, u32, Vec<u8>)>,
     /// What the last step has put on the wire, each with its sender and its receiver.
     last_sent: Vec<((u32, u32), retraction::Sent)>,
+    /// Whether this step, and the last one, has added to a message after it has begun another.
+    is_reordered: bool,
+    was_reordered: bool,
     allowance: Allowance,
     datagram_bytes: usize,
     datagram_hits: DatagramHits,
@@ -168,6 +171,8 @@ impl Network {
             is_master_woken: false,
             messages: Vec::new(),
             last_sent: Vec::new(),
+            is_reordered: false,
+            was_reordered: false,
             allowance: Allowance::default(),
             datagram_bytes: 0,
             datagram_hits: DatagramHits::default(),
@@ -401,6 +406,7 @@ impl Network {
         // The program has seen what it did to its own sockets.
         self.woken.remove(&host);
         self.last_sent.clear();
+        self.was_reordered = std::mem::take(&mut self.is_reordered);
         self.launch(now);
         let own = std::mem::take(&mut self.messages).into_iter().filter(|message| message.0 == host);
         let mut messages: Vec<_> = own.map(|(_, to, bytes)| (to, bytes)).collect();

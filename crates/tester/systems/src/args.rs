@@ -267,6 +267,7 @@ impl SystemArgs {
             system.has_date = true;
         }
         system.is_swept = self.crash_points.map_or(!system.only_probes(), |count| count > 0)
+            && (self.seed_count() > 1 || self.saved.path.is_some())
             && self.only_faults.is_none()
             && !self.syscall_log
             && !Shot::all(&system).is_empty();

@@ -41,9 +41,8 @@ pub(crate) struct TestLog {
     pub(crate) hang: Option<String>,
     pub(crate) unavailable: usize,
     pub(crate) failed_tries: Vec<FailedTries>,
-    pub(crate) crash_points_tried: usize,
-    /// The work of the run up to its last crash point.
-    pub(crate) work_at_point: Duration,
+    /// The work of the run up to its latest crash point.
+    pub(crate) work_at_point: Option<Duration>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -102,7 +101,7 @@ pub(crate) struct Evidence {
     /// The rounds of final reads, and the virtual seconds that they took.
     pub(crate) final_rounds: u32,
     pub(crate) final_seconds: f64,
-    /// The number of the run's crash points, if it has reached them all. In the summary of a search, the
+    /// The number of the run's crash points, if all their faults have hit. In the summary of a search, the
     /// number of the sweep's runs that have followed this seed and given a verdict.
     #[serde(default)]
     pub(crate) crash_points_tried: usize,

@@ -132,6 +132,11 @@ impl Summary {
         }
     }
 
+    /// Whether it is a failure of the sweep.
+    fn is_swept(&self) -> bool {
+        self.flags.iter().any(|flag| flag.starts_with("--crash-point"))
+    }
+
     fn has_faults(&self) -> bool {
         !self.evidence.faults_hit.is_empty() || self.evidence.crash_points_tried > 0
     }
@@ -266,6 +271,9 @@ impl Outcome {
                 }
             }
         }
+        // One shard's sweep may have failed in the seed of another.
+        let swept: SortedSet<_> = all.summaries.iter().filter(|it| it.is_swept()).map(|it| it.seed).collect();
+        all.summaries.retain(|it| it.valid != Validity::Valid || !swept.contains(&it.seed));
         all.summaries.sort_by_key(|summary| summary.seed);
         Ok(Self { shard: Shard::ONLY, ..all })
     }
@@ -482,11 +490,8 @@ impl Outcome {
     }
 
     fn before_failure(&self, passed: usize) -> String {
-        let is_swept = |it: &Summary| it.flags.iter().any(|flag| flag.starts_with("--crash-point"));
-        if !self.summaries.iter().all(|it| it.has_passed_checks() || is_swept(it))
-            || self.sweep.runs == 0
-            || !self.summaries.iter().any(is_swept)
-        {
+        let mut failed = self.summaries.iter().filter(|it| !it.has_passed_checks()).peekable();
+        if self.sweep.runs == 0 || failed.peek().is_none() || !failed.all(Summary::is_swept) {
             return format!("{} passed.", plural(passed, "seed"));
         }
         format!(

@@ -183,7 +183,10 @@ impl Cluster<'_> {
                 self.cut_links(Cause::Disconnection(id), links, Cut::Drop);
             }
             Request::Connect(_) => self.restore_links(Cause::Disconnection(id)),
-            Request::Delay { milliseconds, .. } => self.set_delay(id, Duration::from_millis(*milliseconds)),
+            Request::Delay { milliseconds, .. } => {
+                self.conditions(id).ordered_delay_ms = *milliseconds;
+                self.apply_delay(id);
+            }
             Request::Reset(_) => {
                 self.engine.call(id, move |engine| engine.network().reset(|(from, _)| from == id));
             }

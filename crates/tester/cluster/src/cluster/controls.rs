@@ -270,7 +270,8 @@ impl Cluster<'_> {
     pub(crate) fn cut_power(&mut self, fault: Option<&Fault>, id: u32) -> io::Result<()> {
         self.engine.call(id, move |engine| engine.network().power_off(id));
         self.stop(id);
-        let mut losses = self.engine.call(id, move |engine| engine.lose_power(id));
+        let takes_all = fault.is_some_and(|it| it.takes_all);
+        let mut losses = self.engine.call((id, takes_all), move |engine| engine.cut_power(id, takes_all));
         for name in self.on_disk(id, (), |_, files| files.clear_memory())? {
             losses.push(format!("all of /dev/shm/{}", name.display()));
         }

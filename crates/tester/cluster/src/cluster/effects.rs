@@ -85,10 +85,8 @@ impl Cluster<'_> {
         for (&host, &amount_ms) in fault.victims.iter().zip(&fault.amounts_ms) {
             match fault.kind {
                 Kind::Delay => {
-                    self.set_delay(
-                        host,
-                        Duration::from_millis(if is_on { amount_ms.unsigned_abs() } else { 0 }),
-                    );
+                    self.conditions(host).delay_ms = if is_on { amount_ms.unsigned_abs() } else { 0 };
+                    self.apply_delay(host);
                 }
                 Kind::Reset => self.engine.call((host, is_on), move |engine| {
                     engine.network().reset(|(from, _)| is_on && from == host);
@@ -110,8 +108,10 @@ impl Cluster<'_> {
         }
     }
 
-    /// Delays all that a host sends.
-    pub(super) fn set_delay(&mut self, host: u32, delay: Duration) {
+    /// Delays all that a host sends, as a fault or the test asks.
+    pub(super) fn apply_delay(&mut self, host: u32) {
+        let conditions = self.conditions(host);
+        let delay = Duration::from_millis(conditions.delay_ms.max(conditions.ordered_delay_ms));
         let others = self.hosts();
         self.engine.call((host, delay), move |engine| {
             let links = others.iter().filter(|&&other| other != host).map(|&other| (host, other));
@@ -167,9 +167,9 @@ impl Cluster<'_> {
     /// Kills the victims. Returns those that the fault must start again.
     pub(super) fn strike(&mut self, fault: &Fault) -> anyhow::Result<Vec<u32>> {
         let stopped: Vec<_> = fault.victims.iter().copied().filter(|&host| self.is_serving(host)).collect();
-        let links = self.withheld_links(fault);
-        if !links.is_empty() {
-            self.engine.call(links.clone(), move |engine| engine.network().retract(&links));
+        let (senders, receivers): (Vec<_>, Vec<_>) = self.withheld_links(fault).into_iter().unzip();
+        if let Some(&host) = senders.first() {
+            self.engine.call((host, receivers.clone()), move |engine| engine.retract(host, &receivers));
         }
         if fault.kind == Kind::PowerLoss {
             self.cut_shared_power(&stopped);

@@ -18,11 +18,14 @@ impl Network {
             return self.deliver(id, segment);
         }
         let (is_first, pipe) = (socket.pipe.outgoing.is_empty(), &mut socket.pipe);
+        let is_data = matches!(segment, Segment::Data(_));
         pipe.bytes += if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
         match (pipe.outgoing.last_mut(), segment) {
             (Some(Segment::Data(earlier)), Segment::Data(bytes)) => earlier.extend(bytes),
             (_, segment) => pipe.outgoing.push(segment),
         }
+        let is_latest = matches!(self.outbox.last(), Some(Outgoing::Segments(last)) if *last == id);
+        self.is_reordered |= is_data && !is_first && !is_latest;
         self.outbox.extend(is_first.then_some(Outgoing::Segments(id)));
     }
 

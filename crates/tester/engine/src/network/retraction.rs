@@ -17,10 +17,14 @@ pub(super) enum Sent {
 }
 
 impl Network {
-    /// Removes the data that the last step has sent on these links. Its sender must not run again.
-    pub fn retract(&mut self, links: &[(u32, u32)]) {
-        let retracted: Vec<_> = self.last_sent.extract_if(.., |(ends, _)| links.contains(ends)).collect();
-        for (_, sent) in retracted {
+    /// Removes what the last step has sent from its first message to one of the receivers on. If the order of
+    /// its messages is lost, it removes all, since no crash loses only a message in the middle.
+    pub(crate) fn retract(&mut self, host: u32, receivers: &[u32]) {
+        self.last_sent.retain(|&((from, _), _)| from == host);
+        let Some(first) = self.last_sent.iter().position(|((_, to), _)| receivers.contains(to)) else {
+            return;
+        };
+        for (_, sent) in self.last_sent.split_off(if self.was_reordered { 0 } else { first }) {
             match sent {
                 Sent::Segment(id) => self.retract_segment(id),
                 Sent::Datagram(key) => {

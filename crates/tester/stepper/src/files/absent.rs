@@ -154,6 +154,16 @@ impl Files {
     }
 
     /// Cannot be called.
+    pub fn lose_all_unsynced(&self, _: u64) -> io::Result<Vec<String>> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn has_mappings(&self) -> bool {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn take_hangups(&self) -> bool {
         match self.0 {}
     }

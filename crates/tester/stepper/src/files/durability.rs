@@ -241,12 +241,12 @@ impl FileSystem {
     /// Undoes some or all of the changes that are not durable, and describes them. If several hosts share the
     /// files, the changes of the programs that still run stay, and so does all that a running container has
     /// mounted: it may have read those changes.
-    pub(super) fn lose_power(&mut self, random: &Random) -> io::Result<Vec<String>> {
+    pub(super) fn lose_power(&mut self, random: &Random, takes_all: bool) -> io::Result<Vec<String>> {
         // Losing it would be the same as a crash just before the write, which needs no power loss.
         if self.disk.model == PowerLoss::InOrder && self.disk.lone_write.is_some_and(|it| it.is_syncing) {
             self.assume_durable();
         }
-        let is_total = self.disk.model == PowerLoss::Total;
+        let is_total = takes_all || self.disk.model == PowerLoss::Total;
         let (exposed, orphans) =
             (self.storages_without(|tree| self.orphans.is_in_use(tree)), self.orphans.clone());
         let stays = |program: u64, storage: Option<Ino>| {

@@ -183,8 +183,17 @@ impl Files {
     /// Undoes some or all of the changes that are not durable at this virtual time, and describes them. The
     /// host's program must have been killed.
     pub fn lose_power(&self, now_ns: u64, seed: u64) -> io::Result<Vec<String>> {
+        self.lose(now_ns, seed, false)
+    }
+
+    /// Like [`Files::lose_power`], but it undoes all of them.
+    pub fn lose_all_unsynced(&self, now_ns: u64) -> io::Result<Vec<String>> {
+        self.lose(now_ns, 0, true)
+    }
+
+    fn lose(&self, now_ns: u64, seed: u64, takes_all: bool) -> io::Result<Vec<String>> {
         self.table().advance_to(now_ns);
-        let losses = self.table().lose_power(&Random::new(seed))?;
+        let losses = self.table().lose_power(&Random::new(seed), takes_all)?;
         self.with(|_| Ok(losses))
     }
 
@@ -222,6 +231,11 @@ impl Files {
     /// A copy of such a copy.
     pub fn restore(&self) -> io::Result<Self> {
         self.table().restore().map(|table| Self::of(table, self.channels().clone(), self.tree))
+    }
+
+    /// Whether a file has had a shared, writable mapping, and so can change without a system call.
+    pub fn has_mappings(&self) -> bool {
+        !self.table().mapped.is_empty()
     }
 
     /// Whether the other programs need a step, because one that was killed has closed pipes or Unix sockets.

@@ -74,7 +74,7 @@ impl Tester<'_> {
         let aim = Aim::new(self.now(), self.system.fault_interval, rng);
         self.watchers().aim = has_faults.then_some(aim);
         let points = &schedule.crash_points;
-        if self.system.is_swept && schedule.is_one_of_many || !points.is_empty() {
+        if self.system.is_swept || !points.is_empty() {
             self.watchers().survey = Some(Survey::new(self.system, self.seed, origin, points));
         }
         if !points.is_empty() {
@@ -139,7 +139,7 @@ impl Tester<'_> {
     }
 
     fn has_chosen_fault(&self) -> bool {
-        self.log().crash_points_tried > 0
+        self.log().work_at_point.is_some()
     }
 
     /// Lets the system [recover](ovid_cluster::Recovery) from the last fault and serve for a while. Returns

@@ -13,7 +13,7 @@ use ovid_cluster::hosts::CLIENTS;
 use ovid_cluster::{Executor, Kind, News, Observations};
 use ovid_engine::{Debugging, Hold, Notice};
 use ovid_maelstrom::run::{Output, Phase, Run};
-use ovid_search::{Case, Entry, LONGEST_HOLD, Selection, Symptom, Tape, Threads, Trial};
+use ovid_search::{CHOSEN_CRASH, Case, Entry, LONGEST_HOLD, Selection, Symptom, Tape, Threads, Trial};
 use ovid_suites::TestResult;
 
 use super::commands::{COMMANDS, Drivers};
@@ -91,7 +91,7 @@ pub(super) fn record(
         std::fs::write(trial.folder.join(COMMANDS), commands).context("cannot write the history")?;
     }
     let mut evidence = stages.evidence(&mut seen);
-    stages.note_gaps(&mut evidence, whole_work);
+    stages.note_gaps(&mut evidence, &seen, whole_work);
     if let Some(test) = evidence.failed_tests().next() {
         threads.narrow_to_test(|hold| is_hold_of(test, &evidence.tests, hold));
     }
@@ -408,15 +408,15 @@ impl<'a> Stages<'a> {
     }
 
     /// Adds what the sweep needs. `work` is that of the whole run.
-    fn note_gaps(&self, evidence: &mut Evidence, work: Duration) {
+    fn note_gaps(&self, evidence: &mut Evidence, seen: &Observations, work: Duration) {
         let Some(survey) = self.tester.watchers().survey.take() else { return };
         evidence.gaps = survey.gaps.into();
         let (log, is_saved) = (self.tester.log(), self.tester.cluster().engine.is_saved());
-        let has_reached_all = log.crash_points_tried == self.case.kept_crash_points().len();
         // A fault for datagrams may have met none.
-        let has_hit = !evidence.faults_hit.is_empty();
-        evidence.crash_points_tried = if has_reached_all && has_hit { log.crash_points_tried } else { 0 };
-        evidence.work_after_point = if is_saved { work.saturating_sub(log.work_at_point) } else { work };
+        let hits = seen.hits.iter().filter(|&&(number, _)| number == CHOSEN_CRASH).count();
+        evidence.crash_points_tried = if hits == self.case.kept_crash_points().len() { hits } else { 0 };
+        evidence.work_after_point =
+            if is_saved { work.saturating_sub(log.work_at_point.unwrap_or_default()) } else { work };
     }
 }
 

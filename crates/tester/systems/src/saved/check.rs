@@ -153,6 +153,11 @@ fn assess(system: &System, failure: &Failure, found: &Found) -> Result<String, S
         Some((count, _)) => format!("no failure in {all}; each trigger has fired in at least {count}"),
         None => format!("no failure in {all}; it has no fault or hold to aim"),
     };
+    if !system.is_swept && !failure.case.crash_points.is_empty() {
+        return Err(format!(
+            "no failure in {all}, but the sweep has found it, and a flag turns the sweep off"
+        ));
+    }
     let Swept { runs: tries, passed, left } = found.sweep;
     let mut lines = vec![evidence];
     if tries > 0 {

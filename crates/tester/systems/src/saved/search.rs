@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_checkers::history::Validity;
-use ovid_search::{Budget, Symptom, progress_bar};
+use ovid_search::{Budget, Case, Seeds, Symptom, progress_bar};
 use ovid_suites::Outcome;
 
 use super::attempt::{self, is_near_replay};
@@ -13,6 +13,7 @@ use super::failure::{ATTEMPTS, Failure, numbered, symptom_of};
 use super::sweep::{self, Swept};
 use crate::args::saved::ATTEMPTS_MAX;
 use crate::run::{Recording, Session};
+use crate::sweep::{BetweenSeeds, Lead};
 
 pub(crate) struct Found {
     /// The first run that has failed, perhaps in another way.
@@ -70,13 +71,21 @@ pub(crate) fn search_around(
     Ok(found)
 }
 
-/// Runs the seeds after the saved one. Returns how many have passed, and the first that has not.
+/// Searches the seeds after the saved one, with the sweep if the failure is from that. Returns how many have
+/// passed, and the first run that has not.
 fn sample_seeds(session: &Session<'_>, failure: &Failure) -> anyhow::Result<(usize, Option<Recording>)> {
-    let count = usize::try_from(failure.seeds)?;
-    let bar = progress_bar("running seeds for a saved failure", count, session.settings.time_limit_s);
-    let case = |place| session.case(failure.case.seed.wrapping_add(1 + place as u64));
-    let failed = session.first_of(count, case, |_, run| run.validity != Validity::Valid, &bar)?;
-    Ok(failed.map_or((count, None), |(place, run)| (place, Some(run))))
+    if failure.seeds == 0 {
+        return Ok((0, None));
+    }
+    let seeds = Seeds::new(failure.case.seed.wrapping_add(1), failure.seeds.try_into()?);
+    let mut between = BetweenSeeds::new(session, seeds.first, seeds.shard, None);
+    let mut resume = |passed: &mut [Option<Lead>], deadline| {
+        between.resume(passed.iter_mut().filter_map(Option::take).collect(), deadline)
+    };
+    let is_swept = session.subject.is_swept && !failure.case.crash_points.is_empty();
+    let sweep = is_swept.then_some(&mut resume as _);
+    let found = session.search(&seeds, |run| is_swept.then(|| Lead::of(run)), |_| false, sweep)?;
+    Ok((found.summaries.len(), Some(found.shown).filter(|it| it.validity != Validity::Valid)))
 }
 
 /// Drops the triggers that the failure does not need, and fits its attempts to how often they fail.
@@ -88,13 +97,6 @@ pub(super) fn refine(
     mut failure: Failure,
     seeds_taken: u64,
 ) -> anyhow::Result<Failure> {
-    // The sweep has found it without any planned fault, and so can find it again.
-    if failure.case.kept_crash_points().len() == failure.faults.len()
-        && failure.hold.is_none()
-        && failure.has_triggers()
-    {
-        return Ok(Failure { attempts: FIRST_RUNS as u64 - 1, ..failure });
-    }
     let numbers: Vec<_> = (1..).filter(|&it| !is_near_replay(&failure, it)).take(SAMPLES_MAX).collect();
     let mut budget = Budget::new(session.settings.shrink_limit);
     for smaller in reductions(&failure) {
@@ -121,9 +123,17 @@ pub(super) fn refine(
     let is_certain = !failure.has_triggers() && runs == failures && runs == FAILURES_SAMPLED;
     let least = if is_certain { MARGIN } else { ATTEMPTS };
     failure.attempts = (MARGIN * runs / failures.max(1)).clamp(least, 5 * ATTEMPTS);
-    failure.seeds =
-        if failures == 0 { (SEEDS_MARGIN * seeds_taken).clamp(SEEDS_MIN, ATTEMPTS_MAX) } else { 0 };
+    if failures == 0 && !is_swept_again(session, &failure)? {
+        failure.seeds = (SEEDS_MARGIN * seeds_taken).clamp(SEEDS_MIN, ATTEMPTS_MAX);
+    }
     Ok(failure)
+}
+
+/// Whether the sweep finds a failure in another seed too, and so is likely to find it after an edit.
+fn is_swept_again(session: &Session<'_>, failure: &Failure) -> anyhow::Result<bool> {
+    let case = Case { seed: failure.case.seed.wrapping_add(1), ..failure.case.clone() };
+    let (failed, _) = sweep::around(session, &Failure { case, ..failure.clone() })?;
+    Ok(failed.is_some_and(|run| judge(session, failure, &run) == Verdict::Recurred))
 }
 
 /// Whether one of the user's commands may have failed only because a part of the load is missing.

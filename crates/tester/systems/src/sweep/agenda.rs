@@ -28,7 +28,7 @@ pub(super) struct Agenda<'a> {
     spent: SortedMap<Account, (Duration, u32)>,
 }
 
-/// A shot, and whether its gap occurs without faults.
+/// A shot, and whether it is [promising](Shot::is_promising) in its gap.
 type Account = (Shot, bool);
 
 pub(crate) type Rank<'a> = Box<dyn Fn(&Gap) -> Option<u8> + 'a>;
@@ -139,7 +139,7 @@ impl<'a> Agenda<'a> {
     }
 
     /// Chooses up to `most` runs. `budget` says how much work is left for a gap's first try, its second, and
-    /// so on. The first try of a gap that needs a fault counts as a second.
+    /// so on. A first try that is not promising counts as a second.
     pub(super) fn next_batch(&mut self, most: usize, budget: impl Fn(usize) -> Duration) -> Option<Batch> {
         let (mut planned, mut trials) = (SortedMap::new(), Vec::new());
         let (mut first, mut total) = (None::<Candidate>, Duration::ZERO);
@@ -199,12 +199,12 @@ impl<'a> Agenda<'a> {
         for (entry, (&shot, prospect)) in
             self.entries.values().flat_map(|it| it.prospects.iter().map(move |each| (it, each)))
         {
-            if !is_allowed(prospect.tries + usize::from(!entry.is_calm)) {
+            let account @ (_, is_promising) = entry.account(shot);
+            if !is_allowed(prospect.tries + usize::from(!is_promising)) {
                 continue;
             }
-            let account = (shot, entry.is_calm);
             let spent = self.spent.get(&account).map_or(Duration::ZERO, |it| it.0);
-            let weight = shot.weight() * if entry.is_calm { CALM_WEIGHT } else { 1 };
+            let weight = shot.weight() * if is_promising { PROMISING_WEIGHT } else { 1 };
             let share = (HEAD_START + spent + planned.get(&account).copied().unwrap_or_default()) / weight;
             let places =
                 prospect.left.iter().filter(|&&it| base.is_none_or(|base| entry.moments[it].0 == base));
@@ -242,7 +242,7 @@ impl<'a> Agenda<'a> {
         let choice = Some(shot.chosen(self.system, &entry.gap, tries));
         case.crash_points.push(CrashPoint { at_ns: entry.moments[place].1.at_ns, choice });
         let length = shot.duration(self.system, tries).as_secs_f64() / real(case.time_limit_s.max(1));
-        let account = (shot, entry.is_calm);
+        let account = entry.account(shot);
         let estimate =
             self.spent.get(&account).map_or(work.mul_f64(0.5 + length), |&(spent, runs)| spent / runs);
         (Trial { case, gap, account }, estimate)
@@ -250,6 +250,10 @@ impl<'a> Agenda<'a> {
 }
 
 impl Entry {
+    fn account(&self, shot: Shot) -> Account {
+        (shot, shot.is_promising(&self.gap, self.is_calm))
+    }
+
     /// The stage of one of its moments, its family, and its class, which has only the verbs of its calls.
     fn groups(&self, place: usize) -> [u64; 3] {
         let Gap { role, previous, next, .. } = &self.gap;
@@ -268,7 +272,7 @@ fn stateful_roles(system: &System, gaps: &Gaps) -> SortedSet<u64> {
 
 /// How many untried moments a gap collects from runs with faults.
 const MOMENTS_AHEAD: usize = 3;
-const CALM_WEIGHT: u32 = 4;
+const PROMISING_WEIGHT: u32 = 4;
 /// Every account begins with this work, so that a small program finishes the weighty ones first.
 const HEAD_START: Duration = Duration::from_secs(2);
 /// A try at a stage counts as so many in a family.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::listed;
-use ovid_cluster::{Fault, Kind, micros};
+use ovid_cluster::{Fault, Kind, hosts, micros};
 use ovid_search::{CHOSEN_CRASH, ChosenFault};
 
 use crate::faults;
@@ -89,6 +89,14 @@ impl Shot {
         }
     }
 
+    /// Whether it gets the larger share of the budget in a gap. `is_calm` says that the gap needs no fault.
+    pub(super) fn is_promising(self, gap: &Gap, is_calm: bool) -> bool {
+        // Other hosts can hardly tell an absence before a write from one before the next message.
+        let is_absence = self.extent == Extent::Long || self.kind == Kind::Pause;
+        let has_own_effect = !is_absence || gap.next.peer.is_some();
+        has_own_effect && (is_calm || gap.follows_kill && self.kind == Kind::PowerLoss)
+    }
+
     /// Later tries in one gap have other durations.
     pub(super) fn duration(self, system: &System, tries: usize) -> Duration {
         let usual = system.fault_interval;
@@ -109,7 +117,9 @@ impl Shot {
 
     /// The host that it hits at this moment, if it means anything there. A message is lost at either end.
     pub(super) fn victim(self, targets: &Targets, gap: &Gap, moment: &Moment) -> Option<u32> {
+        let is_spared = hosts::is_spared(moment.host) || moment.receiver.is_some_and(hosts::is_spared);
         let candidates = match self.kind {
+            kind if kind.hits_links() && is_spared => return None,
             Kind::DiskFull | Kind::SyncError if gap.next.label.verb() != "write" => return None,
             Kind::Delay => [moment.receiver.map(|_| moment.host), None],
             kind if kind.hits_links() => [Some(moment.host), Some(moment.receiver?)],
@@ -143,6 +153,8 @@ impl Shot {
             cuts: link.into_iter().chain(back).collect(),
             percent: if kind.hits_datagrams() { 100 } else { 0 },
             withheld: if can_withhold { moment.withheld } else { 0 },
+            // A gap's first try restarts at once, and must not pass by luck. Others also find torn writes.
+            takes_all: duration.is_zero(),
             seed: rng.number(),
             ..Fault::empty(kind)
         };

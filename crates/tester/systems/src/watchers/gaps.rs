@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_cluster::{Action, Activity, Step, hosts};
+use ovid_cluster::{Action, Activity, Kind, Step, hosts};
 use ovid_engine::hash;
 use ovid_search::CrashPoint;
 use ovid_trace::redaction::Redaction;
@@ -26,6 +26,7 @@ pub(crate) struct Survey {
     /// The [role](role_of) and the [name](name_of) of each host.
     hosts: SortedMap<u32, (u64, u64)>,
     may_crash: Vec<u32>,
+    may_lose_power: bool,
     /// By a hash of their unredacted labels, since redacting each message would be slow.
     calls: SortedMap<u64, Arc<Call>>,
     histories: SortedMap<u32, History>,
@@ -47,6 +48,9 @@ pub(crate) struct Gap {
     pub(crate) role: u64,
     pub(crate) previous: Arc<Call>,
     pub(crate) next: Arc<Call>,
+    /// Whether the host has writes from before a kill that are not synced yet. A program that finds data at its
+    /// start tends to take it for durable.
+    pub(crate) follows_kill: bool,
 }
 
 pub(crate) struct Call {
@@ -94,6 +98,10 @@ struct History {
     depth: u32,
     bytes: u64,
     last_call: Time,
+    /// The names of the files that it has written and not synced, each with whether it was killed since.
+    unsynced: SortedMap<u64, bool>,
+    /// The file whose sync has begun with its last call.
+    syncing: Option<u64>,
 }
 
 impl Survey {
@@ -106,6 +114,7 @@ impl Survey {
             hosts: (1..hosts::HELPERS.end)
                 .map(|it| (it, (role_of(system, it), name_of(system, it))))
                 .collect(),
+            may_lose_power: system.faults().contains(&Kind::PowerLoss),
             may_crash: crashing.map(|it| it.id).collect(),
             calls: SortedMap::new(),
             histories: SortedMap::new(),
@@ -123,7 +132,13 @@ impl Survey {
             Action::Activity(activity) => self.note_activity(step, activity),
             Action::Acknowledgement => self.last_to_acknowledge = Some(step.host),
             Action::Fault(fault) if fault.kind.restarts() => {
-                self.histories.retain(|host, _| !fault.victims.contains(host));
+                for host in &fault.victims {
+                    let history = self.histories.entry(*host).or_default();
+                    let files =
+                        history.unsynced.keys().filter(|_| fault.kind == Kind::Kill && self.may_lose_power);
+                    *history =
+                        History { unsynced: files.map(|&file| (file, true)).collect(), ..History::default() };
+                }
             }
             _ => {}
         }
@@ -147,6 +162,7 @@ impl Survey {
         if let Some(disk_use) = disk_use {
             let call = self.call(disk_use.verb, &disk_use.name, None);
             self.note_call(step, call, (None, 0), disk_use.bytes);
+            self.histories.entry(step.host).or_default().note_file(disk_use.verb, hash(&disk_use.name));
         }
     }
 
@@ -169,7 +185,11 @@ impl Survey {
     fn note_call(&mut self, step: &Step<'_>, next: Arc<Call>, sent: (Option<u32>, usize), bytes: u64) {
         let (&Step { at, host, .. }, (receiver, withheld)) = (step, sent);
         let history = self.histories.entry(host).or_default();
-        let stage = history.stage(at, &next);
+        if let Some(file) = history.syncing.take() {
+            history.unsynced.remove(&file);
+        }
+        let follows_kill = history.unsynced.values().any(|&is_inherited| is_inherited);
+        let stage = history.stage(at, &next) ^ u64::from(follows_kill);
         let context = history.context(stage, bytes);
         history.depth = if receiver.is_some() { 0 } else { history.depth.saturating_add(1) };
         (history.bytes, history.last_call) = (bytes, at);
@@ -180,10 +200,11 @@ impl Survey {
         let previous = previous.unwrap_or_else(|| self.call("start", &[], None));
         let (role, name) = self.hosts[&host];
         let context = context ^ name;
-        let id = u32::try_from(hash(&(role, previous.id, next.id)) >> 32).expect("it has 32 bits");
+        let id =
+            u32::try_from(hash(&(role, previous.id, next.id, follows_kill)) >> 32).expect("it has 32 bits");
         let at_ns = at.as_nanos().saturating_sub(self.began.as_nanos());
         self.note_gap(
-            Gap { id, role, previous, next },
+            Gap { id, role, previous, next, follows_kill },
             Moment { at_ns, host, receiver, withheld, context, stage: stage ^ role },
         );
     }
@@ -210,6 +231,19 @@ impl History {
         let previous = self.previous.replace(call);
         (self.earlier_family, self.reply_family) = (previous.as_ref().map_or(0, |it| it.family), 0);
         previous
+    }
+
+    fn note_file(&mut self, verb: &str, file: u64) {
+        match verb {
+            "sync" => self.syncing = Some(file),
+            "write" if self.unsynced.len() < FILES_MAX => {
+                self.unsynced.entry(file).or_default();
+            }
+            "delete" => {
+                self.unsynced.remove(&file);
+            }
+            _ => {}
+        }
     }
 
     fn stage(&self, now: Time, next: &Call) -> u64 {
@@ -257,7 +291,8 @@ impl Gap {
                 (_, None) => format!("`{}`", words.join(" ")),
             }
         };
-        format!("between {} and {}", describe(&self.previous), describe(&self.next))
+        let state = if self.follows_kill { ", with unsynced writes from before a kill" } else { "" };
+        format!("between {} and {}{state}", describe(&self.previous), describe(&self.next))
     }
 
     /// The same gap with the peer that it has at this moment.
@@ -288,6 +323,7 @@ fn without_digits(text: &str) -> String {
 
 /// Words that are data give a program any number of gaps.
 pub(crate) const GAPS_MAX: usize = 2000;
+const FILES_MAX: usize = 16;
 const SAMPLES_MAX: usize = 16;
 /// A call after such a rest begins another stage of the work.
 const REST_MS: u128 = 8;

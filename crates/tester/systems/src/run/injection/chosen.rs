@@ -43,11 +43,14 @@ impl Tester<'_> {
 
     /// `None` if the file does not allow the fault that the point names.
     fn fault_at_point(&self) -> Option<(Shot, Fault)> {
-        let (system, (point, gap, moment)) = (self.system, self.survey().reached.take()?);
+        let (system, (point, gap, mut moment)) = (self.system, self.survey().reached.take()?);
         let (shot, duration_ms) = match &point.choice {
             Some(choice) => (Shot::named(system, &choice.name)?, choice.duration_ms),
             None => (Shot::crash_of_all(system, moment.host)?, 0),
         };
+        if point.choice.is_none() {
+            moment.withheld = 0;
+        }
         let (targets, rng) = (&Targets::new(system, self.seed), &mut Rng::new(self.seed ^ point.at_ns));
         let duration = Duration::from_millis(duration_ms.into());
         Some((shot, shot.fault((system, targets), (&gap, &moment), duration, rng)?))
@@ -59,9 +62,7 @@ impl Tester<'_> {
         if let Err(error) = cluster.engine.save() {
             log::debug!("systems: cannot save the run at a crash point why={error}");
         }
-        let mut log = self.log();
-        log.work_at_point = cluster.engine.call((), |engine| ovid_search::work_of(engine));
-        log.crash_points_tried += 1;
+        self.log().work_at_point = Some(cluster.engine.call((), |engine| ovid_search::work_of(engine)));
         cluster.activate(fault);
     }
 

@@ -131,7 +131,7 @@ class Edits(Saving):
         for title in ["a wrong fix", *tiers.size([], ["a synced write", "new names", "more requests"])]:
             with self.subTest(title), edited(self.folder, bug.edits[title]):
                 report = self.saved("--attempts=99", status=1)
-                self.assertIn("still fails, in attempt", report["saved"][0]["message"])
+                self.assertRegex(report["saved"][0]["message"], "still fails, (in attempt|with a fault in another)")
                 self.check_replay(report["shown"])
         with edited(self.folder, ("window.py", '"visit" if .*"transfer"', '"visit"')):
             self.assertIn("a trigger has never fired", self.message("--attempts=4", status=2))
@@ -231,7 +231,7 @@ class Files(Saving):
         self.put("system.toml", '[test]\nonce = "sh job"')
         self.put("job", "test $(od -An -N1 -tu1 /dev/urandom) -ne 7")
         shown = self.find("--shrink-limit=0")
-        seeds = f"seeds = {max(30, 3 * shown['seed'])}\n"
+        seeds = f"seeds = {20 * shown['seed']}\n"
         self.assertIn("the file checks a fix with", shown["text"])
         self.assertIn(seeds, self.file.read_text())
         # This fix moves the failure to other seeds.
@@ -296,7 +296,7 @@ class Files(Saving):
         with edited(self.folder, (name, "\n", "\r\n")), edited(self.folder, (name, "^", "\ufeff")):
             self.saved(status=1)
         for *edit, message in [
-            (name, "version = 1", "version = 3\nnew = 1", ":2: a later version"),
+            (name, "version = 1", "version = 4\nnew = 1", ":2: a later version"),
             (name, r"(?s)\[run.*", "", "`run` is missing"),
             (name, r"(?s).+", "", "`version` is missing"),
             (name, "attempts", "<<<<<<< HEAD\nattempts", "invalid TOML"),

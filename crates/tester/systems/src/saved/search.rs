@@ -124,7 +124,7 @@ pub(super) fn refine(
     let least = if is_certain { MARGIN } else { ATTEMPTS };
     failure.attempts = (MARGIN * runs / failures.max(1)).clamp(least, 5 * ATTEMPTS);
     if failures == 0 && !is_swept_again(session, &failure)? {
-        failure.seeds = (SEEDS_MARGIN * seeds_taken).clamp(SEEDS_MIN, ATTEMPTS_MAX);
+        failure.seeds = (SEEDS_MARGIN * seeds_taken).min(ATTEMPTS_MAX);
     }
     Ok(failure)
 }
@@ -239,9 +239,9 @@ const SAVING: &str = "saving the failure";
 const MARGIN: u64 = 8;
 /// The saved seed, and one attempt of each style.
 const FIRST_RUNS: usize = 5;
-/// If a bug shows in one of n seeds, 3n seeds all miss it with a chance of 5 %.
-const SEEDS_MARGIN: u64 = 3;
-const SEEDS_MIN: u64 = 30;
+/// Whatever a bug's rate, the next failure takes more than k times as many seeds as the first with a chance of
+/// 1 / (k + 1).
+const SEEDS_MARGIN: u64 = 20;
 const FAILURES_SAMPLED: u64 = 4;
 const SAMPLES_MIN: usize = 6;
 const SAMPLES_MAX: usize = 24;

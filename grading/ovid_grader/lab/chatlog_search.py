@@ -1,6 +1,6 @@
 """The kinds of scripts that the search runs against a replicated chat log.
 
-`quorums`, `explore` and `load` know no protocol. `race` and `echoes` set up situations that those seldom reach. None
+`quorums`, `explore` and `load` know no protocol. `echoes` sets up situations that those seldom reach. None
 depends on a design, such as which server leads.
 """
 
@@ -23,18 +23,14 @@ SLOW, FAST = (50, 40, (300, 1300)), (120, 120, (20, 200))
 READ_ROUNDS = 50
 # A delay that keeps the last messages in flight when a client gets its answer.
 WALK_DELAY_MS = 10
-# The rounds for three servers, the longest delay of a round, and the time between its messages.
-RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = 18, (60, 200, 400), (200, 500)
 # The rounds of `echoes`, and the delay of the old replies.
 ECHO_ROUNDS, ECHO_MS = 3, 5000
 # The rounds of `_canvass`, and how long a candidate meets each voter.
 CANVASS_ROUNDS, CANVASS_MS = 9, (900, 1600)
-# The chance of a preferred choice.
-USUALLY = 0.85
 # An even number of servers shows mistakes in the size of a majority.
 QUORUM_SIZES = (3, 5, 3, 4, 3, 5, 3, 5)
 # A quorum schedule's rounds times the size of its majorities, and a generous mean of its messages.
-QUORUM_TURNS, MESSAGES_PER_ROUND = 240, 2
+QUORUM_TURNS, RACE_TURNS, MESSAGES_PER_ROUND = 240, 120, 2
 SIZES = (5, 3, 4, 3, 5, 3)
 # Deep bugs take several partitions in a row, which other faults only get in the way of. So half of the scripts have
 # no others, and the rest has each with this chance.
@@ -70,10 +66,10 @@ class SearchScript(Steps):
                 self._black_out()
         return self._settle()
 
-    def quorums(self, count: int | None = None) -> list[str]:
+    def quorums(self, count: int | None = None, turns: int = QUORUM_TURNS) -> list[str]:
         """A quorum schedule among so many servers. By default, the scripts of a grade take turns."""
         self._begin(count or sweep(self._rng, QUORUM_SIZES, 1)[0])
-        rounds = QUORUM_TURNS // self._majority
+        rounds = turns // self._majority
         self._add(f"quorum {rounds} {self._rng.randrange(10**6)} msg # m#x; get chatLog", "pace normal")
         self._check_recovery(RECOVERY_MS * rounds * MESSAGES_PER_ROUND // CATCH_UP_ENTRIES)
         return self.lines
@@ -147,24 +143,8 @@ class SearchScript(Steps):
         return self._settle(may_be_lost=False)
 
     def race(self) -> list[str]:
-        """Rivals stand for election, again and again.
-
-        Randomised timeouts make that rare. So the rivals mostly cannot hear each other, and one server, the pivot,
-        decides between them.
-        """
-        rng = self._rng
-        self._begin(sweep(rng, (3, 5, 3, 3, 3), 1)[0])
-        for number in range(RACE_ROUNDS * 3 // len(self.servers)):
-            pivot, *others = rng.sample(self.servers, len(self.servers))
-            self._add("heal")
-            self._expire(pivot, others, number % 2 == 0)
-            for _ in range(4):
-                self._sleep(*RACE_STEP_MS)
-                # If there are two leaders, each now appends a different entry.
-                for server in others:
-                    self._send_alike(server)
-            self._read(self.servers)
-        return self._settle()
+        """A quorum schedule among three servers, so short that it has only stories. Most of those are duels."""
+        return self.quorums(3, RACE_TURNS)
 
     def _canvass(self, is_late: bool) -> None:
         """A candidate meets one voter before the others commit a message, and another voter afterwards.
@@ -197,27 +177,6 @@ class SearchScript(Steps):
         self._partition([candidate, first, second], [leader], [follower])
         self._await([stranded])
         self._read([candidate])
-
-    def _expire(self, pivot: int, others: list[int], is_pivotal: bool) -> None:
-        """After a pause, every timer has expired, and the links' delays decide who hears of whom first."""
-        rng = self._rng
-        if is_pivotal and rng.random() < USUALLY:
-            self.commit(pivot)
-            self._meet(*others)  # The pivot misses an entry.
-        self.commit(rng.choice(others))
-        self._sleep(10, 200)
-        self._add(*(f"pause {server}" for server in self.servers), "reset * *", "heal", f"sleep {HELD_MS}")
-        slow_ms = rng.choice(RACE_DELAYS_MS)
-        is_tie = not is_pivotal and rng.random() < 0.6
-        for sender in self.servers:
-            for receiver in self._others([sender]):
-                if is_tie or rng.random() < 0.7:
-                    self._add(f"delay {sender} {receiver} {slow_ms if is_tie else rng.randint(1, slow_ms)}")
-        if is_pivotal:
-            self._partition(others[::2], others[1::2])
-        self._add(*(f"resume {server}" for server in self.servers))
-        for server in [] if is_pivotal else self.servers:
-            self._send_alike(server)
 
     def _begin(self, count: int) -> None:
         """Starts so many servers."""

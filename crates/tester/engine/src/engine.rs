@@ -1,6 +1,7 @@
 //! The clock and the scheduler. When all programs wait, the clock jumps to the next deadline or packet.
 
 mod calendar;
+mod collisions;
 mod commands;
 mod deadlocks;
 pub(crate) mod debugging;
@@ -27,6 +28,7 @@ use ovid_stepper::{
     Discard, DiskUse, Error, Files, Notice, Program, Resource, StartupCache, Step, Stepper, Stream,
 };
 
+use self::collisions::Collisions;
 use self::debugging::Debuggers;
 pub use self::dialling::Exchange;
 use self::holds::Holds;
@@ -72,6 +74,7 @@ pub struct Engine {
     commands_started: u64,
     stalls: Rng,
     holds: Holds,
+    collisions: Collisions,
     incidents: Incidents,
     debuggers: Debuggers,
     stop: Option<Stop>,
@@ -138,6 +141,8 @@ struct Process {
     /// Its place in `Engine::digests`.
     number: usize,
     due: Option<Time>,
+    /// When its own timers make it due.
+    deadline: Option<Time>,
     /// It takes no step before this time.
     free_at: Time,
     /// Its offset in each period of [`WAKE_NS`].
@@ -165,6 +170,7 @@ impl Engine {
             commands_started: 0,
             stalls: Rng::new(hash(&(settings.seed, "stalls"))),
             holds: Holds::default(),
+            collisions: Collisions::default(),
             incidents: Incidents::default(),
             debuggers: Debuggers::default(),
             stop: None,
@@ -248,6 +254,7 @@ impl Engine {
             has_network,
             number: self.digests.len(),
             due: Some(self.now),
+            deadline: None,
             free_at: self.now + Duration::from_nanos(delay_ns),
             phase_ns: program.seed % WAKE_NS,
             is_paused: false,
@@ -433,14 +440,16 @@ impl Engine {
 
     fn next_step(&self) -> Option<(Time, u32)> {
         let running = self.running.iter().filter(|(_, process)| !process.is_paused);
-        running.filter_map(|(&host, process)| Some((process.due?.max(process.free_at), host))).min()
+        let free_at = |host, process: &Process| process.free_at.max(self.collisions.lingers_until(host));
+        running.filter_map(|(&host, process)| Some((process.due?.max(free_at(host, process)), host))).min()
     }
 
     /// Puts what has been sent on the wire, and schedules the programs whose sockets have news.
     fn settle(&mut self) {
-        let mut network = self.network.borrow_mut();
-        network.launch(self.now);
-        while let Some(host) = network.take_woken_host() {
+        self.network().launch(self.now);
+        loop {
+            let Some(host) = self.network().take_woken_host() else { return };
+            self.consider_lingering(host);
             let Some(process) = self.running.get_mut(&host) else { continue };
             let delay_ns = 1 + (process.phase_ns + WAKE_NS - self.now.as_nanos() % WAKE_NS) % WAKE_NS;
             let wake = whole_microseconds(self.now.as_nanos() + delay_ns);
@@ -457,6 +466,7 @@ impl Engine {
                 format!("it woke up {steps} times in {seconds:.0} s, probably because it polls in a loop");
             return self.fail(host, Event::Failed(why));
         }
+        self.aim_at_collision(host);
         let process = self.running.get_mut(&host).expect("only running programs are due");
         process.steps += 1;
         process.stepper.set_hold_count(self.holds.count);
@@ -491,6 +501,7 @@ impl Engine {
         let end = whole_microseconds(step.now_ns).max(self.now);
         self.busy_time += end.since(self.now);
         (process.due, process.free_at) = (step.deadline_ns.map(whole_microseconds), end);
+        process.deadline = process.due;
         self.digests[process.number] = step.digest;
         self.holds.count = step.hold_count;
         self.holds.add(host, step.holds);
@@ -528,6 +539,7 @@ impl Engine {
             self.remove(host);
         }
         let (messages, flood) = self.network().finish_step(host, self.now);
+        self.collisions.note_messages(host, &messages);
         for &(receiver, _) in &messages {
             self.expect_message(Some(host), receiver);
         }

@@ -116,6 +116,8 @@ struct Host {
     /// Selects the next ephemeral port.
     ports_used: u64,
     wakes: Vec<(SocketId, i16)>,
+    /// Who has delivered data to its program since that program's last step, and over which connection.
+    senders: SortedSet<(u32, Option<SocketId>)>,
     last_dialled: Option<SocketAddr>,
     has_reached_peer: bool,
     misses: Vec<Miss>,
@@ -194,6 +196,7 @@ impl Network {
             forwarded_ports: SortedMap::new(),
             ports_used,
             wakes: Vec::new(),
+            senders: SortedSet::new(),
             last_dialled: None,
             has_reached_peer: false,
             misses: Vec::new(),
@@ -416,6 +419,17 @@ impl Network {
         let flood = messages.iter().find_map(flood);
         messages.retain(|&(to, _)| self.links[&(host, to)].faults.cut.is_none());
         (messages, flood)
+    }
+
+    /// The hosts whose data waits for a host's next step. One with several connections counts for each.
+    pub(crate) fn senders_to(&self, host: u32) -> Vec<u32> {
+        self.hosts.get(&host).iter().flat_map(|it| &it.senders).map(|&(sender, _)| sender).collect()
+    }
+
+    pub(crate) fn forget_senders_to(&mut self, host: u32) {
+        if let Some(host) = self.hosts.get_mut(&host) {
+            host.senders.clear();
+        }
     }
 
     pub(crate) fn take_woken_host(&mut self) -> Option<u32> {

@@ -15,7 +15,8 @@
 //!
 //! Messages that a round leaves undelivered stay parked until their link is used again, or a reset loses
 //! them. Those of absent servers may also arrive in the middle of a round. [`planning`] decides how each
-//! round goes, and [`casting`] chooses its majority.
+//! round goes, and [`casting`] chooses its majority. The last rounds can tell [`stories`] instead, among
+//! them [`duels`], in which two things happen at once.
 //!
 //! The schedule does no I/O. Its host carries out the [`Move`]s, and shows it the servers' steps and answers.
 //!
@@ -23,10 +24,15 @@
 //! run and all links work.
 
 mod casting;
+mod duels;
 mod planning;
 mod steps;
+mod stories;
+mod telling;
 #[cfg(test)]
 mod tests;
+
+use std::collections::VecDeque;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
@@ -35,6 +41,7 @@ use self::casting::{Casting, Driver, Ending};
 use self::planning::{Cut, Planner, Round};
 pub use self::steps::Step;
 use self::steps::{Countdown, Counted, Senders, Trigger};
+use self::stories::Act;
 
 /// What the host of a schedule has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +93,10 @@ pub struct Schedule {
     servers: Vec<u32>,
     permissions: Permissions,
     rounds_left: u64,
+    /// How many rounds the planner has left, how many stories have begun, and the rest of the latest.
+    plain_rounds_left: u64,
+    stories: usize,
+    story: VecDeque<Act>,
     casting: Casting,
     planner: Planner,
     round: Round,
@@ -109,6 +120,8 @@ enum Phase {
     Echo,
     /// The majority has not answered in the usual time.
     Stall,
+    /// All servers work on a request before a story.
+    Probe,
     Over,
 }
 
@@ -129,6 +142,9 @@ impl Schedule {
             servers,
             permissions,
             rounds_left: rounds,
+            plain_rounds_left: u64::MAX,
+            stories: 0,
+            story: VecDeque::new(),
             round: Round::default(),
             phase: Phase::After(Ending::Answered),
             members: Vec::new(),
@@ -139,13 +155,26 @@ impl Schedule {
         }
     }
 
+    /// After so many rounds, the schedule tells stories, in which messages, timers and crashes collide.
+    #[must_use]
+    pub fn colliding_after(mut self, rounds: u64) -> Self {
+        self.plain_rounds_left = rounds;
+        self
+    }
+
     /// The moves up to the next [`Move::Await`] or the end of a round. Empty when the schedule is over.
     pub fn next_moves(&mut self) -> Vec<Move> {
         self.countdown.wait_for(None);
         match (self.phase, self.outcome.take()) {
             (Phase::Over, _) => {}
-            (Phase::After(_), _) if self.rounds_left == 0 => return self.finish(),
-            (Phase::After(ending), _) => self.begin_round(ending),
+            (Phase::After(_), _) if self.rounds_left == 0 && self.story.is_empty() => return self.finish(),
+            (Phase::After(ending), _) if self.plain_rounds_left == 0 => self.tell(ending),
+            (Phase::After(ending), _) => {
+                self.plain_rounds_left -= 1;
+                let round = self.planner.next_round(ending, &mut self.rng);
+                self.begin_round(ending, round, None);
+            }
+            (Phase::Probe, _) => self.begin_story(),
             (Phase::HeadStart, _) => self.end_head_start(),
             (_, Some(Outcome::Answer(server))) => {
                 self.moves.push(Move::Park);
@@ -193,13 +222,16 @@ impl Schedule {
         is_member
     }
 
-    fn begin_round(&mut self, last: Ending) {
-        self.rounds_left -= 1;
-        self.round = self.planner.next_round(last, &mut self.rng);
+    fn begin_round(&mut self, last: Ending, round: Round, members: Option<Vec<u32>>) {
+        self.rounds_left = self.rounds_left.saturating_sub(1);
+        self.round = round;
         if self.round.is_fresh {
             self.catch_up();
         }
-        let members = self.casting.next_majority(last, self.round.driver, &mut self.rng);
+        let members = match members {
+            Some(members) => self.casting.assign(members),
+            None => self.casting.next_majority(last, self.round.driver, &mut self.rng),
+        };
         let previous = std::mem::replace(&mut self.members, members.clone());
         let (driver, continues) = (members[0], self.round.driver == Driver::Same);
         self.countdown.begin_round(&members, continues);

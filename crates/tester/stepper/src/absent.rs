@@ -158,6 +158,16 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn may_collide(&self) -> bool {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn expect_collision(&mut self) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn expect_requests(&mut self) {
         match self.0 {}
     }

@@ -73,6 +73,7 @@ impl Engine {
             stalls: self.stalls.clone(),
             events: self.events.clone(),
             holds: self.holds.clone(),
+            collisions: self.collisions.clone(),
             incidents: self.incidents.clone(),
             debuggers: Debuggers::default(),
             stop: None,

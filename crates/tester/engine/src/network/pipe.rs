@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 use ovid_stepper::net::SocketId;
 
 use super::retraction::Sent;
-use super::socket::{Pipe, Segment};
+use super::socket::{Owner, Pipe, Segment};
 use super::{Network, Outgoing, Timer};
 use crate::links::SPLIT_GAP;
 
@@ -160,6 +160,9 @@ impl Network {
 
     pub(super) fn note_delivery(&mut self, id: SocketId, count: usize) {
         let (from, to) = self.socket(id).ends();
+        if from != to || self.socket(id).owner == Owner::Master {
+            self.host(to).senders.insert((from, Some(id)));
+        }
         if from != to {
             self.link((from, to)).delivered_bytes += count as u64;
             self.socket(id).pipe.unconfirmed_bytes += if self.is_cut((to, from)) { count } else { 0 };

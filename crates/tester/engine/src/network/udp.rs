@@ -230,6 +230,7 @@ impl Network {
         self.datagram_bytes -= cost(&datagram.bytes);
         let (recorded, length) = (datagram.recorded, datagram.bytes.len());
         if self.deliver_datagram(datagram) {
+            self.host(ends.1).senders.insert((ends.0, None));
             self.link(ends).delivered_bytes += length as u64;
             self.note("arrive", format_args!(r#""id":{recorded}"#), None);
         }

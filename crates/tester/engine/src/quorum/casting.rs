@@ -69,6 +69,12 @@ impl Casting {
         }
         members.truncate(self.servers.len() / 2);
         members.insert(0, driver);
+        self.assign(members)
+    }
+
+    /// Makes these servers the next majority, and returns them.
+    pub(super) fn assign(&mut self, members: Vec<u32>) -> Vec<u32> {
+        let driver = members[0];
         self.servers.sort_by_key(|it| members.contains(it));
         if self.driver != Some(driver) {
             self.rival = self.driver.replace(driver).or(self.rival.filter(|&it| it != driver));

@@ -37,6 +37,14 @@ pub(super) struct Cut {
     pub(super) is_crash: bool,
 }
 
+impl Cut {
+    /// Nobody in a majority of this size gets the messages that follow this write.
+    pub(super) fn full(size: usize, senders: Senders, steps: u64) -> Self {
+        let trigger = Trigger::new(Counted::Writes, senders, steps);
+        Self { trigger, missed: size - 1, has_old_messages: false, is_crash: false }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Series {
     /// It goes on with whatever the earlier ones have left unfinished.
@@ -119,7 +127,7 @@ impl Planner {
             round.has_request = begins || !chance(8, rng);
         } else if self.handover == Handover::Due {
             self.handover = Handover::Begun;
-            round.cut = Some(self.full_cut(Senders::Leader, 1));
+            round.cut = Some(Cut::full(self.size, Senders::Leader, 1));
         } else if series == Series::Desertion || (series == Series::Contest && chance(45, rng)) {
             round.driver = Driver::Partner;
         } else if series == Series::Comeback {
@@ -152,7 +160,7 @@ impl Planner {
                 ([1, 1, 2, 2, 2, 3][rng.index(6)], chance(70, rng).then(|| self.draw_cut(rng)))
             }
             Series::Witness => (u64::from(chance(25, rng)), None),
-            Series::Desertion => (1, Some(self.full_cut(Senders::Followers, rng.between(1..=2)))),
+            Series::Desertion => (1, Some(Cut::full(self.size, Senders::Followers, rng.between(1..=2)))),
             Series::Comeback => (0, None),
         };
         let has_handover = series == Series::Contest && chance(if self.size == 2 { 25 } else { 50 }, rng);
@@ -160,15 +168,9 @@ impl Planner {
         if has_handover {
             // In a larger cluster, both of the driver's majorities can leave out an earlier leader.
             self.cuts_left = u64::from(chance(if self.size == 2 { 30 } else { 85 }, rng));
-            self.usual_cut = Some(self.full_cut(Senders::Leader, rng.below(2)));
+            self.usual_cut = Some(Cut::full(self.size, Senders::Leader, rng.below(2)));
         }
         series
-    }
-
-    /// Nobody gets the messages that follow this write.
-    fn full_cut(&self, senders: Senders, steps: u64) -> Cut {
-        let trigger = Trigger::new(Counted::Writes, senders, steps);
-        Cut { trigger, missed: self.size - 1, has_old_messages: false, is_crash: false }
     }
 
     /// No way of counting steps suits every design, so it is drawn too.

@@ -4,9 +4,11 @@ const ROUNDS: u64 = 40;
 
 /// Plays a whole schedule among servers that send, write and answer at random.
 fn play(seed: u64, count: u32, permissions: Permissions) -> Vec<Move> {
-    let (mut schedule, mut rng) =
-        (Schedule::new(seed, (0..count).collect(), ROUNDS, permissions), Rng::new(seed));
-    let mut played = Vec::new();
+    play_out(Schedule::new(seed, (0..count).collect(), ROUNDS, permissions), seed, count)
+}
+
+fn play_out(mut schedule: Schedule, seed: u64, count: u32) -> Vec<Move> {
+    let (mut played, mut rng) = (Vec::new(), Rng::new(seed));
     loop {
         let moves = schedule.next_moves();
         if moves.is_empty() {
@@ -30,6 +32,16 @@ fn all_schedules(permissions: Permissions) -> impl Iterator<Item = (u32, Vec<Mov
     (0..30).flat_map(move |seed| (3..=6).map(move |count| (count, play(seed, count, permissions))))
 }
 
+/// Those, and as many that turn to stories.
+fn with_stories(permissions: Permissions) -> impl Iterator<Item = (u32, Vec<Move>)> {
+    let told = move |seed, count| {
+        let schedule = Schedule::new(seed, (0..count).collect(), ROUNDS, permissions);
+        (count, play_out(schedule.colliding_after(seed % 5), seed, count))
+    };
+    all_schedules(permissions)
+        .chain((0..30).flat_map(move |seed| (3..=6).map(move |count| told(seed, count))))
+}
+
 fn majorities(moves: &[Move]) -> Vec<&Vec<u32>> {
     moves
         .iter()
@@ -39,8 +51,10 @@ fn majorities(moves: &[Move]) -> Vec<&Vec<u32>> {
 
 #[test]
 fn each_round_has_a_bare_majority() {
-    for (count, moves) in all_schedules(Permissions::new(true, true)) {
+    for (_, moves) in all_schedules(Permissions::new(true, true)) {
         assert_eq!(majorities(&moves).len() as u64, ROUNDS);
+    }
+    for (count, moves) in with_stories(Permissions::new(true, true)) {
         for members in majorities(&moves) {
             assert_eq!(members.iter().collect::<SortedSet<_>>().len(), count as usize / 2 + 1);
         }
@@ -57,7 +71,7 @@ fn most_majorities_share_only_one_server_with_the_last() {
 
 #[test]
 fn only_running_servers_restart_or_get_requests_and_all_run_in_the_end() {
-    for (_, moves) in all_schedules(Permissions::new(true, true)) {
+    for (_, moves) in with_stories(Permissions::new(true, true)) {
         let mut paused = SortedSet::new();
         for it in &moves {
             match it {
@@ -77,7 +91,7 @@ fn only_running_servers_restart_or_get_requests_and_all_run_in_the_end() {
 #[test]
 fn resets_and_restarts_need_a_permission() {
     for (resets, restarts) in [(false, false), (false, true), (true, false)] {
-        let moves: Vec<_> = all_schedules(Permissions::new(resets, restarts)).flat_map(|it| it.1).collect();
+        let moves: Vec<_> = with_stories(Permissions::new(resets, restarts)).flat_map(|it| it.1).collect();
         assert_eq!(moves.iter().any(|it| matches!(it, Move::Reset(..))), resets);
         assert_eq!(moves.iter().any(|it| matches!(it, Move::Restart(_))), restarts);
     }

@@ -83,6 +83,7 @@ impl<'a> Master<'a> {
                 let longest = Duration::from_micros(longest_us);
                 let preemption = Preemption::new(seed, longest, holds_max.unwrap_or(u64::MAX));
                 engine.set_preemption(0..u32::MAX, (!longest.is_zero()).then_some(preemption));
+                engine.set_colliding(true);
             }
             Request::AwaitHold { host, is_awaited } => {
                 return Some(engine.await_hold(host, is_awaited).into());
@@ -117,7 +118,8 @@ impl<'a> Master<'a> {
             Request::Died { host } => engine.network().lose_held_data(host),
             Request::Quorum { seed, rounds, ref servers, may_reset, may_restart } if servers.len() >= 3 => {
                 let permissions = Permissions::new(may_reset, may_restart);
-                let schedule = Schedule::new(seed, servers.clone(), rounds, permissions);
+                let schedule = Schedule::new(seed, servers.clone(), rounds, permissions)
+                    .colliding_after(rounds.saturating_sub(STORY_TURNS / (servers.len() as u64 / 2 + 1)));
                 self.quorum = Some(Rc::new(Quorum::new(schedule)));
             }
             Request::QuorumMoves { answered } => {
@@ -328,6 +330,8 @@ fn micros(time: Time) -> u64 {
 
 /// A server that counts in an endless loop wastes this much time at every start.
 const STALL_LIMIT: Duration = Duration::from_secs(1);
+/// The last rounds of a quorum schedule, which tell stories, times the size of its majorities.
+const STORY_TURNS: u64 = 120;
 const TURN_MAX: Duration = Duration::from_millis(200);
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// What an answer or an event takes apart from its data.

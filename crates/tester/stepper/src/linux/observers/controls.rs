@@ -25,6 +25,16 @@ impl Stepper {
         self.input(move |stepper| stepper.kernel.observers.holds.expect_message(requests));
     }
 
+    /// Whether the program has threads that could race if several messages arrived in its next step.
+    pub fn may_collide(&self) -> bool {
+        self.kernel.observers.holds.may_collide()
+    }
+
+    /// Says that the next step has work for several threads, so holds should aim at it.
+    pub fn expect_collision(&mut self) {
+        self.input(|stepper| stepper.kernel.observers.holds.expect_collision());
+    }
+
     /// Asks for a hold that is long enough for a request to meet it, or withdraws that. Returns false if none
     /// can be expected.
     pub fn await_hold(&mut self, is_awaited: bool) -> bool {

@@ -7,7 +7,8 @@
 //!
 //! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may
 //! become an *ambush*: it waits until a rival traps, and then runs while that rival is held. In turn, the
-//! caller can [await](awaited) a hold, and time its next request or fault by it.
+//! caller can [await](awaited) a hold, and time its next request or fault by it. When several threads
+//! get work in one step, they [`leapfrog`].
 //!
 //! **Invariants.**
 //! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
@@ -21,6 +22,7 @@ mod delays;
 mod description;
 mod focus;
 mod gil;
+mod leapfrog;
 mod pace;
 mod priorities;
 mod strategies;
@@ -76,6 +78,9 @@ pub(crate) struct Holds {
     /// Whether a request has arrived since the last step, and until when others are likely to follow it.
     has_request: bool,
     busy_until_ns: u64,
+    /// Whether the next step is a collision, and until when the latest one lasts.
+    has_collision: bool,
+    collision_end_ns: u64,
     /// Set while the caller waits for the next hold.
     awaited: Option<Awaited>,
     /// By thread id.
@@ -110,6 +115,7 @@ struct Held {
 enum Kind {
     Timed,
     Ambush,
+    Leap,
     /// The thread is ready, and waits only for those that outrank it.
     Switch,
 }
@@ -131,6 +137,8 @@ impl Holds {
             connection_events: 0,
             has_request: false,
             busy_until_ns: 0,
+            has_collision: false,
+            collision_end_ns: 0,
             awaited: None,
             contended: SortedMap::new(),
             held: SortedMap::new(),
@@ -294,6 +302,9 @@ impl Holds {
         let report = held.describe(threads, slot);
         log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
         self.ended.push(report);
+        if held.kind == Kind::Leap {
+            self.review_leap(threads, slot, &held);
+        }
         if held.kind == Kind::Switch {
             self.note_access(threads, &held.visit);
         } else {
@@ -380,6 +391,9 @@ impl Holds {
         }
         let is_held = match (ambush, self.focus()) {
             (Some(ambush), _) => self.consider_strike(threads, ambush, visit),
+            (_, None) if now_ns < self.collision_end_ns && !self.is_awaited() => {
+                self.leapfrog(threads, visit)
+            }
             _ if self.is_handing_over() => false,
             (_, Some(focus)) if focus.covers(&visit.place) => {
                 self.consider_focused_hold(threads, visit, focus)
@@ -405,7 +419,7 @@ impl Holds {
         let strikes = visit.is_own && !is_handing_over && self.random.one_in(3);
         if strikes {
             // More rivals may be caught meanwhile, unless this one has the GIL.
-            self.shorten_ambush(threads, ambush, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
+            self.shorten_hold(threads, ambush, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
             self.begin_hold(threads, visit, self.random.spread(LONG_NS).min(self.left_ns(now_ns, true)));
         }
         strikes
@@ -445,8 +459,8 @@ impl Holds {
     }
 
     /// Lets the thread continue after a delay, and gives back the time that it has not used.
-    fn shorten_ambush(&mut self, threads: ThreadTable<'_>, slot: usize, delay_ns: u64) {
-        let during_ns = &mut self.held.get_mut(&slot).expect("an ambush is held").during_ns;
+    fn shorten_hold(&mut self, threads: ThreadTable<'_>, slot: usize, delay_ns: u64) {
+        let during_ns = &mut self.held.get_mut(&slot).expect("the thread is held").during_ns;
         let old_end_ns = during_ns.end;
         during_ns.end = old_end_ns.min(threads.now_ns() + delay_ns);
         self.repaid_ns = self.repaid_ns.saturating_sub((old_end_ns - during_ns.end) * TIME_SHARE);

@@ -36,6 +36,8 @@ pub(crate) enum Provocation {
     Ambush,
     /// The caller waits for a hold.
     Awaited,
+    /// Several threads get work in one step.
+    Collision,
     Request,
 }
 

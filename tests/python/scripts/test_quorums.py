@@ -123,9 +123,11 @@ class Commands(InVirtualTime):
     def test_correct_servers_pass_and_the_recorded_lines_repeat_the_run(self):
         # One uses UDP, and the other one TCP.
         for lab in ("raft", "paxos"):
-            first = self.record(lab, [*STARTS, f"quorum 40 1 {REQUESTS}"])
+            first = self.record(lab, [*STARTS, f"quorum 70 1 {REQUESTS}"])
             (lines,) = (event["lines"] for event in first if event["event"] == "expanded")
-            self.assertEqual(sum(line.startswith("partition") for line in lines), 40)
+            # Stories follow the first ten rounds, and only they heal the links before the end.
+            self.assertGreater(sum(line.startswith("partition") for line in lines), 10)
+            self.assertGreater(lines.count("heal"), 10)
             self.assertGreater(sum(line.startswith("await answer") for line in lines), 10)
             self.assertIsNone(lab_folder.find(lab).model.check(History.from_record(first)))
             self.assertEqual(self.record(lab, [*STARTS, *lines])[-1], first[-1])

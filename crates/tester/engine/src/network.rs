@@ -118,6 +118,8 @@ struct Host {
     wakes: Vec<(SocketId, i16)>,
     /// Who has delivered data to its program since that program's last step, and over which connection.
     senders: SortedSet<(u32, Option<SocketId>)>,
+    /// Whether a link to it has been unparked since then.
+    has_release: bool,
     last_dialled: Option<SocketAddr>,
     has_reached_peer: bool,
     misses: Vec<Miss>,
@@ -197,6 +199,7 @@ impl Network {
             ports_used,
             wakes: Vec::new(),
             senders: SortedSet::new(),
+            has_release: false,
             last_dialled: None,
             has_reached_peer: false,
             misses: Vec::new(),
@@ -429,6 +432,7 @@ impl Network {
     pub(crate) fn forget_senders_to(&mut self, host: u32) {
         if let Some(host) = self.hosts.get_mut(&host) {
             host.senders.clear();
+            host.has_release = false;
         }
     }
 

@@ -163,7 +163,7 @@ impl Stepper {
     }
 
     /// Cannot be called.
-    pub fn expect_collision(&mut self) {
+    pub fn expect_collision(&mut self, _: bool) {
         match self.0 {}
     }
 

@@ -86,13 +86,15 @@ impl Engine {
         self.collisions.lingering.remove(&host);
         if self.collision_limit(host).is_some() {
             let senders = self.network().senders_to(host);
+            let is_released = self.network().has_release(host);
+            let usual = if is_released { USUAL_RELEASES } else { USUAL_COLLISIONS };
             let process = self.running.get_mut(&host).expect("only running programs are due");
             let has_timer = process.deadline.is_some_and(|it| it <= self.now);
-            let kind = hash(&(self.collisions.kinds(host, &senders), senders.len() > 1, has_timer));
+            let kind = hash(&(self.collisions.kinds(host, &senders), senders.len() > 1, has_timer, usual));
             if senders.len() + usize::from(has_timer) > 1
-                && self.collisions.chooses(self.settings.seed, kind, USUAL_COLLISIONS)
+                && self.collisions.chooses(self.settings.seed, kind, usual)
             {
-                process.stepper.expect_collision();
+                process.stepper.expect_collision(is_released && senders.len() > 1);
             }
         }
         self.network().forget_senders_to(host);
@@ -107,6 +109,8 @@ impl Engine {
 
 /// Lingering costs no work, while the holds of a collision do.
 const USUAL_LINGERINGS: u64 = 32;
-const USUAL_COLLISIONS: u64 = 8;
+const USUAL_COLLISIONS: u64 = 6;
+/// A collision of parked messages has been arranged, and is seldom repeated.
+const USUAL_RELEASES: u64 = 24;
 /// Messages that all look different share these counts, which bounds the effort.
 const KINDS_MAX: u64 = 509;

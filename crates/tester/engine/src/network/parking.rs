@@ -19,6 +19,9 @@ impl Network {
     pub fn unpark(&mut self, links: impl IntoIterator<Item = (u32, u32)>) {
         for ends in links {
             let Some(datagrams) = self.parked.remove(&ends) else { continue };
+            if let Some(receiver) = self.hosts.get_mut(&ends.1) {
+                receiver.has_release = true;
+            }
             for datagram in datagrams {
                 if self.unpowered.contains(&ends.1) {
                     self.discard_datagram(&datagram);
@@ -32,6 +35,11 @@ impl Network {
                 }
             }
         }
+    }
+
+    /// Whether a link to the host has been unparked since its last step.
+    pub(crate) fn has_release(&self, host: u32) -> bool {
+        self.hosts.get(&host).is_some_and(|it| it.has_release)
     }
 
     pub(super) fn lose_parked_datagrams(&mut self, selects: impl Fn((u32, u32)) -> bool) {

@@ -1,7 +1,7 @@
 //! Duels: two rivals begin at the same moment, and their messages collide at the server between them.
 //!
 //! Random timeouts keep rivals apart, so a duel pauses the servers until their timers have expired. The
-//! rivals cannot hear each other. All links are parked, and messages move in *beats*: from the rivals to the
+//! rivals mostly cannot hear each other. All links are parked, and messages move in *beats*: from the rivals to the
 //! other servers, the *judges*, and back. Unless it is challenged, the leader is usually a judge, because
 //! it has no timer that would make it a third rival.
 
@@ -15,7 +15,7 @@ use super::{DELAY_MS, Move, Permissions, REACTION_MS, chance};
 pub(super) fn draw(mut cast: Vec<u32>, permissions: Permissions, rng: &mut Rng) -> Vec<Act> {
     // A challenge has the leader as its first rival.
     let roll = rng.below(100);
-    if roll < 75 {
+    if roll < 78 {
         cast.reverse();
     }
     if chance(10, rng) {
@@ -25,9 +25,10 @@ pub(super) fn draw(mut cast: Vec<u32>, permissions: Permissions, rng: &mut Rng) 
     // The first rival is so many exchanges ahead, so that different phases meet too.
     let lead = [0, 0, 0, 1, 1, 2][rng.index(6)];
     match roll {
-        0..27 if permissions.restarts => duel.across_restart(lead, chance(50, rng)),
-        27..43 => duel.crossing(),
-        75.. => duel.challenge(chance(50, rng)),
+        0..22 if permissions.restarts => duel.across_restart(lead, chance(50, rng)),
+        22..38 => duel.crossing(chance(25, rng)),
+        38..48 => duel.tie(),
+        78.. => duel.challenge(chance(50, rng)),
         _ => duel.abreast(lead, rng),
     }
     duel.add(cast.into_iter().map(Move::Read));
@@ -87,22 +88,42 @@ impl Duel {
         for _ in 0..BEATS {
             self.beat(&rivals);
         }
-        self.open(&rivals);
+        self.conclude();
+    }
+
+    /// If both rivals believe that they have won, each now decides its own request.
+    fn conclude(&mut self) {
+        self.open(&[self.first, self.second]);
         self.add([Move::Sleep(FINAL_MS), Move::Park]);
     }
 
-    /// The second rival gets the first one's message in the step in which it begins itself.
-    fn crossing(&mut self) {
+    /// The second rival gets the first one's message in the step in which its timer expires, or else in which
+    /// it gets a request.
+    fn crossing(&mut self, has_request: bool) {
         let Self { first, second, .. } = *self;
         self.expire();
         self.wake(&[first]);
-        self.add([Move::Unpark(vec![first], vec![second]), Move::Park, Move::Resume(second)]);
-        self.add([Move::Request(second), Move::Sleep(REACTION_MS)]);
+        self.add([Move::Unpark(vec![first], vec![second]), Move::Park]);
+        if has_request {
+            self.add([Move::Resume(second), Move::Request(second), Move::Sleep(REACTION_MS)]);
+        } else {
+            self.wake(&[second]);
+        }
         self.add(self.judges.clone().into_iter().map(Move::Resume));
         self.deliver(&[second], &[first]);
         self.beat(&[second]);
-        self.open(&[first, second]);
-        self.add([Move::Sleep(FINAL_MS), Move::Park]);
+        self.conclude();
+    }
+
+    /// The rivals' first messages pass each other, and so do their replies.
+    fn tie(&mut self) {
+        let rivals = [self.first, self.second];
+        self.expire();
+        self.wake(&rivals);
+        self.deliver(&rivals, &rivals);
+        self.deliver(&rivals, &rivals);
+        self.add(self.judges.clone().into_iter().map(Move::Resume));
+        self.conclude();
     }
 
     /// A judge answers the first rival, crashes at once, and then hears the second.

@@ -30,9 +30,10 @@ impl Stepper {
         self.kernel.observers.holds.may_collide()
     }
 
-    /// Says that the next step has work for several threads, so holds should aim at it.
-    pub fn expect_collision(&mut self) {
-        self.input(|stepper| stepper.kernel.observers.holds.expect_collision());
+    /// Says that the next step has work for several threads, so holds should aim at it. One that the
+    /// caller has arranged gets more of them.
+    pub fn expect_collision(&mut self, is_arranged: bool) {
+        self.input(move |stepper| stepper.kernel.observers.holds.expect_collision(is_arranged));
     }
 
     /// Asks for a hold that is long enough for a request to meet it, or withdraws that. Returns false if none

@@ -78,8 +78,8 @@ pub(crate) struct Holds {
     /// Whether a request has arrived since the last step, and until when others are likely to follow it.
     has_request: bool,
     busy_until_ns: u64,
-    /// Whether the next step is a collision, and until when the latest one lasts.
-    has_collision: bool,
+    /// The collision in the next step, and until when the latest one lasts.
+    collision: Option<Provocation>,
     collision_end_ns: u64,
     /// Set while the caller waits for the next hold.
     awaited: Option<Awaited>,
@@ -137,7 +137,7 @@ impl Holds {
             connection_events: 0,
             has_request: false,
             busy_until_ns: 0,
-            has_collision: false,
+            collision: None,
             collision_end_ns: 0,
             awaited: None,
             contended: SortedMap::new(),

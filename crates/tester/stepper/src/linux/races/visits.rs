@@ -38,13 +38,19 @@ pub(crate) enum Provocation {
     Awaited,
     /// Several threads get work in one step.
     Collision,
+    /// The same, but the caller has arranged it, and will seldom repeat it.
+    ArrangedCollision,
     Request,
 }
 
 impl Provocation {
     /// Requests are frequent, and the budget suffices for only a few holds in each.
     pub(super) fn share_of(self, places: u64) -> u64 {
-        if self == Self::Request { places / 2 } else { places }
+        match self {
+            Self::Request => places / 2,
+            Self::ArrangedCollision => 4 * places,
+            _ => places,
+        }
     }
 }
 

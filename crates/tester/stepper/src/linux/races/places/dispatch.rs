@@ -55,6 +55,8 @@ pub(super) struct Counters {
     resting: VecDeque<(u64, u16)>,
     /// The latest counters that have run out in the program's own code, without those that were provoked.
     recent: VecDeque<u64>,
+    /// The counters of the program's own code that have run out after only a few visits.
+    rare: SortedSet<u64>,
     provoked: SortedSet<u64>,
     /// The JVM's methods that have run.
     methods: SortedSet<u64>,
@@ -151,6 +153,7 @@ impl Stubs {
             visits: SortedMap::new(),
             resting: VecDeque::new(),
             recent: VecDeque::new(),
+            rare: SortedSet::new(),
             provoked: SortedSet::new(),
             methods: SortedSet::new(),
             methods_with_places: 0,
@@ -196,14 +199,29 @@ impl Counters {
         let skips = matches!(self.interpreter, Interpreter::Python(_)) && provocation != Provocation::Ambush;
         for _ in 0..(self.recent.len() as u64).div_ceil(4).min(provocation.share_of(PROVOKED_COUNTERS)) {
             let index = self.recent[random.below(self.recent.len() as u64) as usize];
-            let address = COUNTERS + 2 * index;
-            let left = tracee.read_u32(address).map_or(INERT, |both| both as u16);
-            let value = if skips { left.min(random.below(SHARING_LINES) as u16) } else { 0 };
-            if left != INERT && tracee.write(address, &value.to_le_bytes()).is_ok() {
-                let saved = u64::from(left - value);
-                self.visits.entry(index).and_modify(|visits| *visits = visits.saturating_sub(saved));
-                self.provoked.insert(index);
+            self.hasten(tracee, index, if skips { random.below(SHARING_LINES) as u16 } else { 0 });
+        }
+        if matches!(provocation, Provocation::Collision | Provocation::ArrangedCollision) {
+            // The handler of a rare message has hardly any recent counter.
+            let waiting: Vec<_> =
+                self.rare.iter().copied().filter(|it| !self.provoked.contains(it)).collect();
+            for &index in &waiting {
+                if random.below(waiting.len() as u64) < RARE_COUNTERS {
+                    self.hasten(tracee, index, 0);
+                }
             }
+        }
+    }
+
+    /// Makes a counter skip at most so many visits, unless it is inert.
+    fn hasten(&mut self, tracee: Tracee, index: u64, skipped: u16) {
+        let address = COUNTERS + 2 * index;
+        let left = tracee.read_u32(address).map_or(INERT, |both| both as u16);
+        let value = left.min(skipped);
+        if left != INERT && tracee.write(address, &value.to_le_bytes()).is_ok() {
+            let saved = u64::from(left - value);
+            self.visits.entry(index).and_modify(|visits| *visits = visits.saturating_sub(saved));
+            self.provoked.insert(index);
         }
     }
 
@@ -256,6 +274,11 @@ impl Counters {
         } else if self.visits.len().max(self.resting.len()) < ENTRIES_MAX {
             self.visits.insert(index, visits + u64::from(value) + 1);
             self.resting.push_back((index, value));
+        }
+        if visit.is_own && visits < RARE_VISITS && self.rare.len() < ENTRIES_MAX {
+            self.rare.insert(index);
+        } else {
+            self.rare.remove(&index);
         }
         if !self.provoked.remove(&index) && visit.is_own {
             self.recent.push_front(index);
@@ -358,4 +381,7 @@ const LIBRARY_FACTOR: u64 = 8;
 const ENTRIES_MAX: usize = 1 << 18;
 const RECENT_COUNTERS: usize = 256;
 const PROVOKED_COUNTERS: u64 = 16;
+/// A collision provokes about so many of the counters with fewer visits.
+const RARE_COUNTERS: u64 = 48;
+const RARE_VISITS: u64 = 48;
 const SHARING_LINES: u64 = 3;

@@ -25,9 +25,11 @@ impl Holds {
         if has_request {
             self.busy_until_ns = now_ns + WAIT_NS_MAX;
         }
-        let is_collision = self.begin_collision(now_ns);
-        let is_tick =
-            self.pace.begin_step(now_ns) || is_collision || self.is_awaited() || self.focus().is_some();
+        let collision = self.begin_collision(now_ns);
+        let is_tick = self.pace.begin_step(now_ns)
+            || collision.is_some()
+            || self.is_awaited()
+            || self.focus().is_some();
         for task in threads.tasks.values().filter(|task| task.id != task.process) {
             let is_new = || self.places.get(&task.process).is_none_or(Places::are_pending);
             if !due.contains(&task.process) && (is_tick || is_new()) {
@@ -35,7 +37,6 @@ impl Holds {
             }
         }
         let awaited = self.is_awaited().then_some(Provocation::Awaited);
-        let collision = is_collision.then_some(Provocation::Collision);
         (due, awaited.or(collision).or(has_request.then_some(Provocation::Request)))
     }
 

@@ -10,7 +10,7 @@ use super::description::cpu_times_of_rivals;
 use super::{Held, Holds, Kind};
 use crate::linux::kernel::threads::ThreadTable;
 use crate::linux::races::places::Places;
-use crate::linux::races::visits::Visit;
+use crate::linux::races::visits::{Provocation, Visit};
 
 impl Holds {
     /// Whether a collision could be of use now. A thread that is held already waits for the next message.
@@ -18,17 +18,16 @@ impl Holds {
         self.held.is_empty() && !self.is_awaited() && self.places.values().any(Places::exist)
     }
 
-    pub(crate) fn expect_collision(&mut self) {
-        self.has_collision = true;
+    pub(crate) fn expect_collision(&mut self, is_arranged: bool) {
+        self.collision =
+            Some(if is_arranged { Provocation::ArrangedCollision } else { Provocation::Collision });
     }
 
-    /// Returns whether the step is a collision.
-    pub(super) fn begin_collision(&mut self, now_ns: u64) -> bool {
-        let has_collision = std::mem::take(&mut self.has_collision);
-        if has_collision {
-            self.collision_end_ns = now_ns + COLLISION_NS;
-        }
-        has_collision
+    /// `None` unless the step is a collision.
+    pub(super) fn begin_collision(&mut self, now_ns: u64) -> Option<Provocation> {
+        let collision = self.collision.take()?;
+        self.collision_end_ns = now_ns + COLLISION_NS;
+        Some(collision)
     }
 
     /// Returns whether the running thread is held.

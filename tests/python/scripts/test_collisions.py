@@ -37,9 +37,17 @@ class Stories(InVirtualTime):
         starts = [f"{each} start {servers} 1000{each}" for each in range(servers)]
         (self.tests / "stories.output").write_text(f"{lab_model.PROMISES_ONLY}\n")
         for seed in seeds:
-            lines = ["pace none", *starts, "preempt 40 1", f"quorum {rounds} {seed} msg # m#; get chatLog", ""]
+            lines = [
+                "pace none",
+                *starts,
+                "preempt 40 1",
+                f"quorum {rounds} {seed} msg # m#; get chatLog",
+                "",
+            ]
             (self.tests / "stories.input").write_text("\n".join(lines))
-            said = grade("--lab", lab, submission, "--tests", self.tests, "--virtual-time", "--seed", 1).stdout
+            said = grade(
+                "--lab", lab, submission, "--tests", self.tests, "--virtual-time", "--seed", 1
+            ).stdout
             if not said.startswith("stories correct"):
                 break
         self.assertRegex(said, r'(?s)^stories wrong .*broken promise "One log"')
@@ -54,7 +62,7 @@ class Stories(InVirtualTime):
         self.assert_fork("raft", self.patched("race-votes-twice"), 3, 6, *range(2, 40))
 
     def test_a_duel_across_a_restart_shows_a_vote_that_was_not_saved(self):
-        self.assert_fork("raft", self.patched("vote-not-saved"), 3, 6, 21)
+        self.assert_fork("raft", self.patched("vote-not-saved"), 3, 6, 20, 28, 38, 39)
 
     def test_a_backlog_fills_a_batch_with_old_entries(self):
         self.assert_fork("raft", CHECKOUT / "labs/raft/wrong/commits-full-batches.patch", 5, 14, 1)

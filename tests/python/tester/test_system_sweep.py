@@ -102,6 +102,19 @@ class Windows(InFolder):
         self.edit("store.py", "lines +=", f"{late}; lines +=")
         self.assertIn("worker between `send begin` to store and `send commit` to store", self.fails())
 
+    def test_a_long_pause_outlasts_the_load(self):
+        self.write("pause", "call('begin'), call('end')", "assert 'late' not in stored()")
+        self.edit("store.py", "import socket", "import socket, time")
+        self.edit(
+            "store.py",
+            "lines +=",
+            "lines += ['late'] * (line == 'end' and time.monotonic() - began > 9); lines +=",
+        )
+        self.edit("store.py", "while True:", "began = time.monotonic()\nwhile True:")
+        self.edit("system.toml", "3600\nlongest-fault = 1", "1\nlongest-fault = 10")
+        self.edit("system.toml", "[test]", "[test]\nonce = 'sleep 0.8'")
+        self.assertIn("0: pause worker, for up to 10.0 s", self.fails())
+
     def test_a_kill_falls_between_two_messages_of_one_step(self):
         worker = """if not os.path.exists("sent"):
     links = [socket.create_connection((host, 8000)) for host in ("store", "copy")]

@@ -101,7 +101,8 @@ impl<'a> BetweenSeeds<'a> {
         }
         let runs =
             self.runs_max.map(|count| Allowance::Runs(count.saturating_mul(self.seeds.div_ceil(3) as usize)));
-        let (any, first_tries) = (self.work_of_seeds.mul_f64(SHARE_OF_SEEDS), WORK_PER_SEED * self.seeds);
+        let (any, first_tries) =
+            (self.work_of_seeds, (WORK_PER_SEED * self.seeds).saturating_sub(self.work_of_seeds));
         self.sweep.run(runs.unwrap_or(Allowance::Work { any, first_tries }), deadline)
     }
 }
@@ -194,9 +195,8 @@ fn has_failed(run: &Recording) -> bool {
     run.validity != Validity::Valid && (run.symptom.is_some() || !run.is_complete || run.is_aborted())
 }
 
-/// The sweep gets so many times the work of the seeds.
-const SHARE_OF_SEEDS: f64 = 1.5;
-/// The seeds of a small program cost less than trying all its gaps.
+/// The sweep gets as much work as the seeds. Those of a small program cost less than trying all its gaps, so
+/// both together may always take this much.
 const WORK_PER_SEED: Duration = Duration::from_secs(10);
 /// For a run's snapshot, its files and its verdict.
 const RUN_WORK: Duration = Duration::from_millis(50);

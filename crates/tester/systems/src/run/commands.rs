@@ -263,13 +263,13 @@ impl<'a> Tester<'a> {
             drivers.running.update(|running| running - u32::from(is_counted));
             drivers.is_reserved.update(|is_reserved| is_reserved && !is_serial);
         }
-        let mut cluster = self.cluster();
         if driver.is_suite() && drivers.suites_left.replace(drivers.suites_left.get().saturating_sub(1)) == 1
         {
-            cluster.set_calm_until(FOREVER);
+            self.await_end_of_chosen().await;
+            self.cluster().set_calm_until(FOREVER);
         }
         drivers.left.update(|left| left - 1);
-        cluster.wake();
+        self.cluster().wake();
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_cluster::hosts::{self, CHECKER};
 use ovid_cluster::{Cluster, FOREVER, Fault, Kind};
-use ovid_search::{CHOSEN_CRASH, CrashPoint};
+use ovid_search::CrashPoint;
 
 use super::Tester;
 use crate::attempt::Attempt;
@@ -46,8 +46,7 @@ impl Tester<'_> {
         };
         self.wait(limit, is_over).await;
         self.watchers().aim = None;
-        let is_chosen = |&(number, _): &(u64, Kind)| number == CHOSEN_CRASH;
-        self.wait(FOREVER, |cluster| !cluster.active_faults().iter().any(is_chosen)).await;
+        self.await_end_of_chosen().await;
         if let Some((fault, end)) = long {
             self.wait(end, |cluster| is_over(cluster) || !cluster.active_faults().contains(&fault)).await;
         }

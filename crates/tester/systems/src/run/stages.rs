@@ -362,10 +362,12 @@ impl<'a> Stages<'a> {
             preemption.focus = attempt.focus;
             preemption.strategy = attempt.strategy;
         }
-        self.tester
-            .cluster()
-            .engine
-            .call(preemption, move |engine| engine.set_preemption(0..end, preemption));
+        // Collisions take holds from other races, so only some seeds have them.
+        let collides = self.case.seed.is_multiple_of(4);
+        self.tester.cluster().engine.call((preemption, collides), move |engine| {
+            engine.set_preemption(0..end, preemption);
+            engine.set_colliding(collides);
+        });
     }
 
     fn inspect_threads(&self) -> anyhow::Result<Threads> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_cluster::{FOREVER, Fault};
+use ovid_search::CHOSEN_CRASH;
 
 use crate::run::Tester;
 use crate::sweep::shot::{Shot, Targets};
@@ -33,6 +34,11 @@ impl Tester<'_> {
             self.cluster().set_calm_until(FOREVER);
         }
         Ok(())
+    }
+
+    /// A chosen fault outlasts the load, since leases and tombstones expire without any request.
+    pub(in crate::run) async fn await_end_of_chosen(&self) {
+        self.wait(FOREVER, |it| it.active_faults().iter().all(|&(number, _)| number != CHOSEN_CRASH)).await;
     }
 
     /// A minority restarts late, with the server that has acknowledged the last write. It would repair the others.

@@ -131,7 +131,9 @@ class Edits(Saving):
         for title in ["a wrong fix", *tiers.size([], ["a synced write", "new names", "more requests"])]:
             with self.subTest(title), edited(self.folder, bug.edits[title]):
                 report = self.saved("--attempts=99", status=1)
-                self.assertRegex(report["saved"][0]["message"], "still fails, (in attempt|with a fault in another)")
+                self.assertRegex(
+                    report["saved"][0]["message"], "still fails, (in attempt|with a fault in another)"
+                )
                 self.check_replay(report["shown"])
         with edited(self.folder, ("window.py", '"visit" if .*"transfer"', '"visit"')):
             self.assertIn("a trigger has never fired", self.message("--attempts=4", status=2))

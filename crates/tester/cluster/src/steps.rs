@@ -14,7 +14,8 @@ pub struct Step<'a> {
     pub now: Time,
     pub host: u32,
     pub action: Action<'a>,
-    /// Whether a fault may begin whatever it hits: none is in effect, all servers run, and the test allows it.
+    /// Whether a fault may begin whatever it hits: none is in effect, all servers run, and the test allows
+    /// it.
     pub is_intact: bool,
 }
 

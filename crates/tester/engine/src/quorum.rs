@@ -23,6 +23,7 @@
 //! **Invariant.** The moves delay, lose and reorder only what TCP or UDP can. After the last one, all servers
 //! run and all links work.
 
+mod acts;
 mod casting;
 mod duels;
 mod planning;
@@ -37,11 +38,11 @@ use std::collections::VecDeque;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 
+use self::acts::Act;
 use self::casting::{Casting, Driver, Ending};
 use self::planning::{Cut, Planner, Round};
 pub use self::steps::Step;
 use self::steps::{Countdown, Counted, Senders, Trigger};
-use self::stories::Act;
 
 /// What the host of a schedule has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! Searches for a failure of any [`Subject`] that runs in the engine, and makes it small and repeatable.
 //!
 //! A subject executes a [`Case`], and returns a [`Recording`] with its [`Tape`] and the verdict of its
-//! [`Report`]. A [`Session`] runs many cases: [`Seeds`] and a [`Sweep`] between them, the attempts at shrinking a
-//! failure, and the one run that a person [`Visit`]s. A [`RunHash`] recognises a run on another machine, and
-//! [`Results`] is its folder in the [`store`]. A [`Budget`] limits a search by counted work.
+//! [`Report`]. A [`Session`] runs many cases: [`Seeds`] and a [`Sweep`] between them, the attempts at
+//! shrinking a failure, and the one run that a person [`Visit`]s. A [`RunHash`] recognises a run on another
+//! machine, and [`Results`] is its folder in the [`store`]. A [`Budget`] limits a search by counted work.
 //!
 //! This crate knows no workload, no cluster and no suite. A subject says which [`Choices`] it has, and the
 //! search varies and mentions only those.

@@ -16,7 +16,7 @@ use ovid_shell::{self as shell, quoted};
 use self::saved::SavedArgs;
 use crate::date;
 use crate::file::{Permissions, System, implied};
-use crate::sweep::shot::Shot;
+use crate::shot::Shot;
 
 #[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]

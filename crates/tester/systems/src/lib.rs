@@ -32,6 +32,7 @@ mod results;
 mod run;
 mod saved;
 mod secrets;
+mod shot;
 mod steady;
 mod sweep;
 mod template;

@@ -2,13 +2,13 @@
 //!
 //! A random fault hits a window in proportion to its length, so a fix that only narrows the window hides its
 //! bug. But a program has few distinct gaps. The sweep learns them from a run without faults, from the seeds,
-//! and from its own runs, which reveal those of recoveries and retries. It then repeats such a run up to a gap,
-//! from a snapshot, and injects one [`shot`] there. The [`agenda`] has the order, and the [`tally`] the result.
+//! and from its own runs, which reveal those of recoveries and retries. It then repeats such a run up to a
+//! gap, from a snapshot, and injects one [shot](crate::shot) there. The [`agenda`] has the order, and the
+//! [`tally`] the result.
 //!
 //! **Invariant.** Which runs take place depends on counted work, and on neither the machine nor `--jobs`.
 
 mod agenda;
-pub(crate) mod shot;
 mod tally;
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,9 +20,9 @@ use ovid_search::{CHOSEN_CRASH, Case, Numbers, Shard, is_past, progress_bar};
 
 pub(crate) use self::agenda::Rank;
 use self::agenda::{Agenda, Base};
-use self::shot::Shot;
 pub(crate) use self::tally::Tally;
 use crate::run::{Recording, Session};
+use crate::shot::Shot;
 use crate::watchers::gaps::Gaps;
 
 pub(crate) struct Sweep<'a> {

@@ -5,8 +5,8 @@
 //! then aims its holds at the step. Each kind of collision gets about the same effort, so most of it goes to
 //! rare messages, such as two requests for a vote, and little to heartbeats.
 //!
-//! **Invariant.** Lingering is a stall of the whole host, no longer than those of a shared CPU or than a hold.
-//! A host without threads to hold is left alone.
+//! **Invariant.** Lingering is a stall of the whole host, no longer than those of a shared CPU or than a
+//! hold. A host without threads to hold is left alone.
 
 use std::time::Duration;
 

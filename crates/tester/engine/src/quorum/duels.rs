@@ -1,14 +1,14 @@
 //! Duels: two rivals begin at the same moment, and their messages collide at the server between them.
 //!
 //! Random timeouts keep rivals apart, so a duel pauses the servers until their timers have expired. The
-//! rivals mostly cannot hear each other. All links are parked, and messages move in *beats*: from the rivals to the
-//! other servers, the *judges*, and back. Unless it is challenged, the leader is usually a judge, because
-//! it has no timer that would make it a third rival.
+//! rivals mostly cannot hear each other. All links are parked, and messages move in *beats*: from the rivals
+//! to the other servers, the *judges*, and back. Unless it is challenged, the leader is usually a judge,
+//! because it has no timer that would make it a third rival.
 
 use ovid_agent::rng::Rng;
 
+use super::acts::Act;
 use super::steps::Counted;
-use super::stories::Act;
 use super::{DELAY_MS, Move, Permissions, REACTION_MS, chance};
 
 /// The cast begins with the leader. All servers must run, and they do so afterwards.

@@ -7,20 +7,11 @@
 
 use ovid_agent::rng::Rng;
 
+use super::acts::Act;
 use super::casting::Driver;
 use super::planning::{Cut, Round};
-use super::steps::{Counted, Senders};
+use super::steps::Senders;
 use super::{Move, Permissions, REACTION_MS, chance, duels};
-
-/// A part of a story.
-#[derive(Clone)]
-pub(super) enum Act {
-    /// With its majority, the driver first, unless the casting may choose.
-    Round(Round, Option<Vec<u32>>),
-    Move(Move),
-    /// Waits for such a step of this server, for at most so many milliseconds.
-    AwaitStep(Counted, u32, u64),
-}
 
 /// `number` counts the earlier stories. Their kinds take turns, so that each schedule has all of them.
 pub(super) fn draw(

@@ -1,8 +1,9 @@
 //! Turns the acts of a [story](super::stories) into moves.
 
+use super::acts::Act;
 use super::casting::Ending;
 use super::steps::{Counted, Senders, Trigger};
-use super::stories::{self, Act};
+use super::stories;
 use super::{CATCH_UP_MS, DELAY_MS, Move, Phase, ROUND_MS, Schedule};
 
 impl Schedule {

@@ -46,8 +46,8 @@ pub(super) enum Verdict {
     Unfinished,
 }
 
-/// Runs the saved seed and one attempt of each style, and sweeps the failure's work. The other attempts follow:
-/// so many in all, or as many as the failure asks for. Its seeds come last.
+/// Runs the saved seed and one attempt of each style, and sweeps the failure's work. The other attempts
+/// follow: so many in all, or as many as the failure asks for. Its seeds come last.
 pub(crate) fn search_around(
     session: &Session<'_>,
     failure: &Failure,
@@ -239,8 +239,8 @@ const SAVING: &str = "saving the failure";
 const MARGIN: u64 = 8;
 /// The saved seed, and one attempt of each style.
 const FIRST_RUNS: usize = 5;
-/// Whatever a bug's rate, the next failure takes more than k times as many seeds as the first with a chance of
-/// 1 / (k + 1).
+/// Whatever a bug's rate, the next failure takes more than k times as many seeds as the first with a chance
+/// of 1 / (k + 1).
 const SEEDS_MARGIN: u64 = 20;
 const FAILURES_SAMPLED: u64 = 4;
 const SAMPLES_MIN: usize = 6;

@@ -9,7 +9,7 @@ use ovid_search::{Case, Shard};
 
 use super::failure::Failure;
 use crate::run::{Recording, Session};
-use crate::sweep::shot::Shot;
+use crate::shot::Shot;
 use crate::sweep::{Allowance, Sweep};
 use crate::watchers::gaps::{Gap, role_of};
 

@@ -1,17 +1,17 @@
 //! Which faults are left to try in which gaps, and in what order.
 //!
-//! Threads and data give one piece of code many gaps. So the [stages](Moment::stage) of the work take turns, then
-//! the families of gaps whose calls have the same first words, and within them the rarest gap comes first. Each
-//! shot gets its share of the work, and the gaps that only faults reveal get a smaller one.
+//! Threads and data give one piece of code many gaps. So the [stages](Moment::stage) of the work take turns,
+//! then the families of gaps whose calls have the same first words, and within them the rarest gap comes
+//! first. Each shot gets its share of the work, and the gaps that only faults reveal get a smaller one.
 
 use std::time::Duration;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_search::{Case, CrashPoint, Shard};
 
-use super::shot::{Shot, Targets};
 use super::tally::{Row, Tally};
 use crate::file::System;
+use crate::shot::{Shot, Targets};
 use crate::watchers::gaps::{GAPS_MAX, Gap, Gaps, Moment};
 use crate::watchers::trigger::real;
 

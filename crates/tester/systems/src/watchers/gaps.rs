@@ -1,10 +1,11 @@
 //! Lists the gaps of a run, and recognises those at which it must inject a fault.
 //!
-//! A *call* is a message or a use of the disk, and a *gap* is the moment just before one. A gap is named by the
-//! role of its host, by that call, and by the host's previous call or request. These are [labels](Label), so a
-//! name outlasts most edits elsewhere, and all requests of one kind have the same few gaps.
+//! A *call* is a message or a use of the disk, and a *gap* is the moment just before one. A gap is named by
+//! the role of its host, by that call, and by the host's previous call or request. These are [labels](Label),
+//! so a name outlasts most edits elsewhere, and all requests of one kind have the same few gaps.
 //!
-//! **Invariant.** Up to a crash point, a run makes the same calls of the journal as the run that has listed it.
+//! **Invariant.** Up to a crash point, a run makes the same calls of the journal as the run that has listed
+//! it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,8 +49,8 @@ pub(crate) struct Gap {
     pub(crate) role: u64,
     pub(crate) previous: Arc<Call>,
     pub(crate) next: Arc<Call>,
-    /// Whether the host has writes from before a kill that are not synced yet. A program that finds data at its
-    /// start tends to take it for durable.
+    /// Whether the host has writes from before a kill that are not synced yet. A program that finds data at
+    /// its start tends to take it for durable.
     pub(crate) follows_kill: bool,
 }
 
@@ -83,8 +84,8 @@ pub(crate) struct Moment {
     pub(crate) withheld: usize,
     /// A hash of what its name leaves out, such as earlier calls and replies. It may mean other code.
     pub(crate) context: u64,
-    /// A hash of the next call and of how far the host's work on its disk has come. It is coarser than the gap,
-    /// which also tells apart the orders in which threads take turns.
+    /// A hash of the next call and of how far the host's work on its disk has come. It is coarser than the
+    /// gap, which also tells apart the orders in which threads take turns.
     pub(crate) stage: u64,
 }
 

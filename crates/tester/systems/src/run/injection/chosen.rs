@@ -10,7 +10,7 @@ use ovid_cluster::{FOREVER, Fault};
 use ovid_search::CHOSEN_CRASH;
 
 use crate::run::Tester;
-use crate::sweep::shot::{Shot, Targets};
+use crate::shot::{Shot, Targets};
 use crate::watchers::gaps::Survey;
 
 impl Tester<'_> {
@@ -41,7 +41,8 @@ impl Tester<'_> {
         self.wait(FOREVER, |it| it.active_faults().iter().all(|&(number, _)| number != CHOSEN_CRASH)).await;
     }
 
-    /// A minority restarts late, with the server that has acknowledged the last write. It would repair the others.
+    /// A minority restarts late, with the server that has acknowledged the last write. It would repair the
+    /// others.
     pub(super) fn order_restarts(&self, victims: &mut [u32]) {
         let witness = self.survey().last_to_acknowledge;
         victims.sort_by_key(|&id| (Some(id) == witness, Reverse(self.cluster().last_replacement(id))));

@@ -1,4 +1,4 @@
-//! The faults that a sweep tries in a gap.
+//! The faults that a [sweep](crate::sweep) tries in a gap.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ enum Extent {
 pub(crate) struct Targets(SortedMap<Kind, Vec<u32>>);
 
 impl Shot {
-    /// Faults that take data, change clocks or consist of commands do the same harm at any moment of a request.
+    /// Faults that take data, change clocks or consist of commands do the same harm at any moment of a
+    /// request.
     pub(crate) fn all(system: &System) -> Vec<Self> {
         let (kinds, mut shots) = (system.faults(), Vec::new());
         for &kind in &kinds {
@@ -81,7 +82,7 @@ impl Shot {
     }
 
     /// Its share of a budget. Random faults find long windows, and a crash does harm in the shortest.
-    pub(super) fn weight(self) -> u32 {
+    pub(crate) fn weight(self) -> u32 {
         match self.extent {
             Extent::Long => 1,
             _ if self.kind.is_crash() => 4,
@@ -90,7 +91,7 @@ impl Shot {
     }
 
     /// Whether it gets the larger share of the budget in a gap. `is_calm` says that the gap needs no fault.
-    pub(super) fn is_promising(self, gap: &Gap, is_calm: bool) -> bool {
+    pub(crate) fn is_promising(self, gap: &Gap, is_calm: bool) -> bool {
         // Other hosts can hardly tell an absence before a write from one before the next message.
         let is_absence = self.extent == Extent::Long || self.kind == Kind::Pause;
         let has_own_effect = !is_absence || gap.next.peer.is_some();
@@ -98,7 +99,7 @@ impl Shot {
     }
 
     /// Later tries in one gap have other durations.
-    pub(super) fn duration(self, system: &System, tries: usize) -> Duration {
+    pub(crate) fn duration(self, system: &System, tries: usize) -> Duration {
         let usual = system.fault_interval;
         let duration = match (self.extent, self.kind) {
             (Extent::Long, _) => system.longest_fault / [1, 3, 6][tries % 3],
@@ -110,13 +111,13 @@ impl Shot {
         duration.min(system.longest_fault)
     }
 
-    pub(super) fn chosen(self, system: &System, gap: &Gap, tries: usize) -> ChosenFault {
+    pub(crate) fn chosen(self, system: &System, gap: &Gap, tries: usize) -> ChosenFault {
         let duration_ms = u32::try_from(self.duration(system, tries).as_millis()).unwrap_or(u32::MAX);
         ChosenFault { name: self.name(system), duration_ms, gap: gap.id }
     }
 
     /// The host that it hits at this moment, if it means anything there. A message is lost at either end.
-    pub(super) fn victim(self, targets: &Targets, gap: &Gap, moment: &Moment) -> Option<u32> {
+    pub(crate) fn victim(self, targets: &Targets, gap: &Gap, moment: &Moment) -> Option<u32> {
         let is_spared = hosts::is_spared(moment.host) || moment.receiver.is_some_and(hosts::is_spared);
         let candidates = match self.kind {
             kind if kind.hits_links() && is_spared => return None,

@@ -1,7 +1,7 @@
 """Measures the CPU time of busy programs in virtual time, and of the same work on Linux, for `bench_costs.py`.
 
 Each file in `busy/` is a row. Both sides count the test's command and the server's work for it, but not the
-server's start: in virtual time, that is the cost of a further seed, including the restoring of its snapshot.
+server's start: in virtual time, that is the cost of a seed that continues from a snapshot of the start.
 
 It needs root for a control group, whose CPU time leaves out other jobs on the machine. The programs run as an
 ordinary user.
@@ -10,10 +10,12 @@ ordinary user.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import multiprocessing
 import os
 import re
 import shutil
+import statistics
 import subprocess
 import tempfile
 import time
@@ -25,7 +27,7 @@ import tomllib
 ROWS = Path(__file__).with_name("busy")
 USER = 65534
 ADDRESS = "127.0.10.1"
-FURTHER_SEEDS = 3
+FURTHER_SEEDS = 1
 
 
 class Bench:
@@ -115,5 +117,6 @@ def further_seed(bench: Bench, ovid: str, file: str, count: int = FURTHER_SEEDS)
             ends.append(bench.cpu_seconds())
     if process.wait() != 0 or len(ends) != 2 + count:
         raise SystemExit(f"{file} has failed:\n{''.join(lines)}")
-    # The first two seeds also start the server, save it, and check that a run repeats.
-    return (ends[-1] - ends[1]) / count
+    costs = [end - before for before, end in itertools.pairwise(ends)]
+    # With a server, only the second seed shares a start. In 0.6.0 all did, but the second also saved it.
+    return min(costs[0], statistics.mean(costs[1:]))

@@ -186,7 +186,7 @@ class Solution(unittest.TestCase):
         self.assertEqual(storage.log[1:], [(1, "0 a"), (3, "2 c"), (3, "3 d")])
 
     def test_each_wrong_submission_breaks_a_promise_of_the_assignment(self) -> None:
-        promises = {row.promise for row in lab_check.wrong_ones(str(FOLDER), LAB.cases())}
+        promises = {row.promise for row in lab_check.wrong_ones(str(FOLDER), LAB.cases(seeds=5))}
         self.assertTrue(promises)
         for promise in promises:
             self.assertIn(f"**{promise}.**", ASSIGNMENT)

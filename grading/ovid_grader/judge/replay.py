@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
-from itertools import zip_longest
+from itertools import accumulate, zip_longest
 from typing import Any
 
 from ovid_grader.judge.verdict import Record
@@ -36,11 +37,17 @@ class Replay:
         """All calls that were refused, whichever servers made them."""
         return {str(event["text"]) for event in self.events if event.get("kind") == report.REFUSED_CALL}
 
-    def expand(self, script: str) -> str:
-        """The script with the lines that the master's adversary has carried out, in place of its commands."""
+    def expand(self, script: str, last_seconds: float = math.inf) -> str:
+        """The script with the lines that the master's adversary has carried out, in place of its commands.
+
+        The last command ends once it has slept for longer than `last_seconds`.
+        """
         expanded = {event["line"]: event["lines"] for event in self.events if event["event"] == "expanded"}
         lines = enumerate(script.removesuffix("\n").split("\n"), 1)
-        return "".join(f"{each}\n" for number, line in lines for each in expanded.get(number, [line]))
+        *earlier, last = (expanded.get(number, [line]) for number, line in lines)
+        sleeps = (float(line.split()[1]) / 1000 if line.startswith("sleep ") else 0.0 for line in last)
+        count = 1 + sum(slept <= last_seconds for slept in accumulate(sleeps))
+        return "".join(f"{line}\n" for part in (*earlier, last[:count]) for line in part)
 
     def difference(self, other: Replay) -> str | None:
         """Where two runs with the same seed begin to differ, with the likely cause."""

@@ -135,10 +135,11 @@ def _explain_lead(keep: Keep, number: int, trial: Case, attempt: Attempt) -> lis
     """Notes on a script that breaks an invariant but no promise. It is saved up to that moment."""
     assert attempt.virtual is not None and attempt.published is not None
     at, events = attempt.published.broken_at, attempt.virtual.events
-    last = max(
-        (each["line"] for each in events if each["event"] == "command" and each["at"] <= at), default=1
+    begun = {each["line"]: each["at"] for each in reversed(events) if each["event"] == "command"}
+    last = max((line for line, began in begun.items() if began <= at), default=1)
+    script = attempt.virtual.expand(
+        "".join(trial.script.splitlines(keepends=True)[:last]), (at or 0.0) - begun.get(last, 0.0)
     )
-    script = attempt.virtual.expand("".join(trial.script.splitlines(keepends=True)[:last]))
     text = f"in the search's script {number}, {attempt.published.findings[0].text}"
     # Without the run's hash, the saved script is no failure that other seeds would have to repeat.
     return [*notes(text), *keep(replace(trial, script=script), Attempt(True, 0.0, []))]

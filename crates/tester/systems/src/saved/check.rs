@@ -36,7 +36,9 @@ impl Check {
                 let how = if is_same(session, failure, run) { "still fails" } else { "fails in another way" };
                 let which = match Attempt::of(&run.case) {
                     Some(attempt) => format!("in attempt {}", attempt.number),
-                    None if run.hash == failure.hash.run() => "in the saved run".to_owned(),
+                    None if found.runs.len() == 1 && run.hash == failure.hash.run() => {
+                        "in the saved run".to_owned()
+                    }
                     None if found.runs.len() == 1 => "in the saved seed".to_owned(),
                     None if !run.case.crash_points.is_empty() => "with a fault in another gap".to_owned(),
                     None => format!("in seed {}", run.case.seed),

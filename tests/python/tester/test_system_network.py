@@ -136,7 +136,7 @@ class Datagrams(InFolder):
     def test_a_fault_that_hits_no_datagram_proves_nothing(self):
         self.put("ticks.py", TICKS)
         self.put("system.toml", FOLLOWER.replace('"kill"', '"drop", "duplicate"'))
-        self.assertIn("No fault hit", self.ovid("--seeds", 2, status=2))
+        self.assertIn("affect only UDP", self.ovid("--seeds", 2, status=2))
 
     def test_a_custom_fault_may_have_the_name_of_one(self):
         self.put(

@@ -30,6 +30,14 @@ pub(crate) struct Watchers {
     pub(crate) survey: Option<Survey>,
     /// Set from the start of the load, if the run may be saved or is steered by a saved failure.
     pub(crate) trail: Option<Trail>,
+    is_past_faults: bool,
+}
+
+impl Watchers {
+    pub(crate) fn end_time_for_faults(&mut self) {
+        self.aim = None;
+        self.is_past_faults = true;
+    }
 }
 
 impl Watcher for Watchers {
@@ -39,8 +47,7 @@ impl Watcher for Watchers {
 
     fn observe(&mut self, step: &Step<'_>) -> bool {
         self.replies.observe(step);
-        // Gaps count only during the time for faults.
-        let survey = self.survey.as_mut().filter(|_| self.aim.is_some());
+        let survey = self.survey.as_mut().filter(|_| !self.is_past_faults);
         let moments = [
             survey.is_some_and(|survey| survey.observe(step)),
             self.trail.as_mut().is_some_and(|trail| trail.observe(step)),

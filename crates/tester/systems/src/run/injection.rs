@@ -45,7 +45,7 @@ impl Tester<'_> {
             None => self.follow_plan(schedule, limit).await?,
         };
         self.wait(limit, is_over).await;
-        self.watchers().aim = None;
+        self.watchers().end_time_for_faults();
         self.await_end_of_chosen().await;
         if let Some((fault, end)) = long {
             self.wait(end, |cluster| is_over(cluster) || !cluster.active_faults().contains(&fault)).await;
@@ -59,6 +59,13 @@ impl Tester<'_> {
             .then(|| Trail::new(self.system.redaction.clone(), [].into_iter().collect()));
         let (origin, first) = (self.now(), Duration::from_micros(schedule.first_us));
         let (mut long, mut lead, mut lag) = (None, Duration::ZERO, Duration::ZERO);
+        let points = &schedule.crash_points;
+        if self.system.is_swept || !points.is_empty() {
+            self.watchers().survey = Some(Survey::new(self.system, self.seed, origin, points));
+        }
+        if !points.is_empty() {
+            self.spawn(self.clone().inject_chosen(limit));
+        }
         // Computing takes no virtual time, so a suite may be over within milliseconds. All faults therefore
         // come earlier once it has sent some number of messages.
         let (drivers, mut rng) = (self.system.test.drivers(self.seed), Rng::new(self.seed ^ 1 << 61));
@@ -72,13 +79,6 @@ impl Tester<'_> {
         let has_faults = !self.system.faults().is_empty();
         let aim = Aim::new(self.now(), self.system.fault_interval, rng);
         self.watchers().aim = has_faults.then_some(aim);
-        let points = &schedule.crash_points;
-        if self.system.is_swept || !points.is_empty() {
-            self.watchers().survey = Some(Survey::new(self.system, self.seed, origin, points));
-        }
-        if !points.is_empty() {
-            self.spawn(self.clone().inject_chosen(limit));
-        }
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
             let [start, due] = [fault.at_us - fault.gap_us, fault.at_us]
                 .map(|at_us| origin + lag + Duration::from_micros(at_us).saturating_sub(lead));

@@ -29,9 +29,9 @@ mod shape;
 
 pub use ovid_stepper::{
     BOOT_NS, Command, Costs, Coverage, CoveredLine, Discard, DiskUse, EPOCH_NS, Error, FileAttributes, Files,
-    FixedHasher, Focus, Hold, Host, Image, Incident, IncidentKind, Mount, MountSource, Notice, PowerLoss,
-    Preemption, Program, Resource, Root, RootMount, Share, SourceLine, StartupCache, Strategy, Stream,
-    UserLimits, allow_children, coarse_now, pin_thread, user_limits, without_session,
+    FixedHasher, Focus, Frame, Hold, Host, Image, Incident, IncidentKind, Mount, MountSource, Notice,
+    PowerLoss, Preemption, Program, Resource, Root, RootMount, Share, SourceLine, StartupCache, Strategy,
+    Stream, UserLimits, allow_children, coarse_now, pin_thread, user_limits, without_session,
 };
 
 pub use self::call_log::{CallLog, Comparison};

@@ -4,6 +4,7 @@
 //! [`Report`]. A [`Session`] runs many cases: [`Seeds`] and a [`Sweep`] between them, the attempts at
 //! shrinking a failure, and the one run that a person [`Visit`]s. A [`RunHash`] recognises a run on another
 //! machine, and [`Results`] is its folder in the [`store`]. A [`Budget`] limits a search by counted work.
+//! [`Experiments`] on a failure find its [`Cause`].
 //!
 //! This crate knows no workload, no cluster and no suite. A subject says which [`Choices`] it has, and the
 //! search varies and mentions only those.
@@ -12,6 +13,7 @@
 
 mod budget;
 mod case;
+mod cause;
 mod process;
 mod progress;
 mod recording;
@@ -29,17 +31,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use self::budget::{Budget, work_of};
 pub use self::case::{CHOSEN_CRASH, Case, Choices, ChosenFault, CrashPoint, Happened, Numbers, Selection};
+pub use self::cause::{Cause, Line, Place};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
 pub use self::progress::{Pace, is_past, print_costs, progress_bar, real_now};
 pub use self::recording::threads::{LONGEST_HOLD, Threads};
 pub use self::recording::transcript::{earlier_transcript, repeatability};
-pub use self::recording::{Recording, Symptom, leak_notes};
+pub use self::recording::{Explanation, Recording, Symptom, leak_notes};
 pub use self::replay::{RunHash, digest_of_files};
 pub use self::report::{
     End, Report, describe_findings, exit_code, figure_rows, format_statistic, table, verdict_word,
 };
 pub use self::results::Results;
 pub use self::scratch::Scratch;
+pub use self::session::experiments::{Answer, Edge, Experiment, Experiments};
 pub use self::session::measuring::{Measured, Reached};
 pub use self::session::seeds::{Found, Seeds, Shard, Sweep};
 pub use self::session::{Recorded, Session, Settings};

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use self::threads::Threads;
 use crate::case::{Case, Happened};
+use crate::cause::Cause;
 use crate::report::Report;
 use crate::tape::Tape;
 
@@ -46,6 +47,21 @@ pub struct Recording<E> {
     pub evidence: E,
     pub threads: Threads,
     pub debugging: Debugging,
+    /// Set for the failure that is shown, if experiments have found its cause.
+    pub explanation: Option<Explanation<E>>,
+}
+
+pub struct Explanation<E> {
+    pub cause: Cause,
+    /// The nearest run that passes.
+    pub passing: Option<Box<Recording<E>>>,
+}
+
+impl<E> Explanation<E> {
+    /// The cause with the `command` of its passing run.
+    pub fn cause(&self, command: impl FnOnce(&Recording<E>) -> String) -> Cause {
+        Cause { passing: self.passing.as_deref().map(command), ..self.cause.clone() }
+    }
 }
 
 /// The kind of failure that shrinking must preserve. Other failures, such as too few successful requests, are
@@ -98,6 +114,7 @@ impl<E> Recording<E> {
             evidence,
             threads: Threads::default(),
             debugging: Debugging::default(),
+            explanation: None,
         }
     }
 

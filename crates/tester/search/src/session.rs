@@ -2,10 +2,11 @@
 //!
 //! A session goes through [`seeds`], and reduces a failing case by [`shrinking`]. If two runs of a case
 //! differ, [`divergence`] looks for the cause. For [`debugging`], a person visits one run. [`measuring`]
-//! finds the lines that the seeds reach.
+//! finds the lines that the seeds reach, and [`experiments`] find why a case fails.
 
 mod debugging;
 mod divergence;
+pub(crate) mod experiments;
 pub(crate) mod measuring;
 pub(crate) mod seeds;
 mod shrinking;

@@ -188,3 +188,20 @@ fn a_budget_counts_the_work_that_one_thread_would_do() {
         );
     }
 }
+
+#[test]
+fn a_bisection_finds_an_edge_in_either_direction_within_its_budget() {
+    let fails = |case: &Case| (40..=70).contains(&case.seed);
+    with_session(2, Choices::ALL, fails, |session| {
+        let failed = session.run_once(&session.case(50)).unwrap();
+        let bisect = |beyond, runs_max| {
+            let mut experiments = session.experiments(&failed).within(runs_max);
+            let edge = experiments.bisect((50, beyond), |seed| session.case(seed)).unwrap();
+            let cause = experiments.conclude(Cause::default(), None).cause;
+            (edge.fails, edge.beyond, edge.other.map(|it| it.answer), cause.runs, cause.is_cut_short)
+        };
+        assert_eq!(bisect(0, 9), (40, 39, Some(Answer::Passes), 6, false));
+        assert_eq!(bisect(100, 9), (70, 71, Some(Answer::Passes), 6, false));
+        assert_eq!(bisect(100, 2), (62, 75, Some(Answer::Passes), 2, true));
+    });
+}

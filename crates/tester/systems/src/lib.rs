@@ -5,14 +5,15 @@
 //! starts, and [`watchers`] find the faults' moments. Between the seeds, a [`sweep`] tries each fault in each
 //! gap between two calls.
 //!
-//! A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that
-//! outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
+//! A run's [`evidence`] says what it has tested. A failure gets one of the [`causes`], is [`saved`] as a test
+//! that outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
 //! [`reports`] present the outcome, with the command for its [`replay`] and the tests whose failures are
 //! [`steady`], and the [`coverage`] of the seeds. A suite can also run on [`linux`] itself.
 //! None of them shows the test's [`secrets`].
 
 mod args;
 mod attempt;
+mod causes;
 mod coverage;
 mod date;
 mod debugging;

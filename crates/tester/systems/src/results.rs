@@ -14,7 +14,7 @@ use ovid_maelstrom::results::files::{self, Faults};
 use ovid_maelstrom::results::report::total;
 use ovid_maelstrom::run::{FinalReads, Run};
 use ovid_maelstrom::workload::Tally;
-use ovid_search::{Report, Results, repeatability};
+use ovid_search::{Cause, Report, Results, repeatability};
 use ovid_trace::capture::{self, Story};
 use ovid_trace::redaction::Redaction;
 use ovid_trace::{Event, History, Trace, page};
@@ -23,14 +23,16 @@ use serde::{Deserialize, Serialize};
 use self::scene::Scene;
 use crate::args::SystemArgs;
 use crate::file::System;
-use crate::replay;
 use crate::run::{COMMANDS, Recording, Session, review};
+use crate::{causes, replay};
 
 /// The run that is shown: the failure, or the only seed.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Shown {
     pub(crate) seed: u64,
     pub(crate) findings: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cause: Option<Cause>,
     faults: Vec<String>,
     replay: String,
     hash: String,
@@ -56,7 +58,8 @@ pub(crate) fn write(
     let faults = describe_faults(recording);
     let (mut report, run) = review(session.subject, recording);
     reword(&mut report, args, session.subject, recording, gaps);
-    let mut lines = vec![report.verdict()];
+    let cause = causes::of(args, session.subject, recording);
+    let mut lines: Vec<_> = cause.iter().map(|it| format!("{it}\n")).chain([report.verdict()]).collect();
     lines.extend((!faults.is_empty()).then(|| format!("\nFaults:\n  {}", faults.join("\n  "))));
     lines.extend(failed_calls(session, recording)?.map(|calls| format!("\n{calls}")));
     let different_call = session.first_different_call(recording, repeated)?;
@@ -99,11 +102,8 @@ pub(crate) fn write(
 
     lines.extend(report.remarks.iter().map(|remark| format!("\nNote: {remark}")));
     lines.push(describe_load(session.subject, recording, run.as_ref()));
-    lines.extend(
-        run.as_ref()
-            .and_then(Run::final_reads)
-            .and_then(|reads| describe_final_reads(reads, report.validity)),
-    );
+    let final_reads = run.as_ref().and_then(Run::final_reads);
+    lines.extend(final_reads.and_then(|reads| describe_final_reads(reads, report.validity)));
     lines.extend(remarks);
     lines.push(format!("Messages and logs: {}", page.display()));
     lines.extend(call_log);
@@ -116,6 +116,7 @@ pub(crate) fn write(
     Ok(Shown {
         seed: recording.case.seed,
         findings: report.findings.into_iter().map(|finding| finding.what).collect(),
+        cause,
         faults: faults.iter().map(|fault| fault.trim().to_owned()).collect(),
         replay,
         hash: format!("{:016x}", recording.hash),

@@ -142,6 +142,12 @@ fn present(
     let earlier = earlier_transcript(store.folder(), &command, redaction);
     recording.write_transcript(store.folder(), &command)?;
     store.results.redact(&[])?;
+    if let Some(explanation) = &recording.explanation {
+        let passing = |run: &Recording| {
+            command::repeating(std::env::args_os(), session.subject.args, &run.case, None).unwrap_or_default()
+        };
+        print_result(&printable(&redaction.text(&format!("{}\n", explanation.cause(passing))), "\n"))?;
+    }
     report::print(&report, &run, &store.results)?;
     if recording.is_complete {
         lines.extend(recording.debugging_advice());

@@ -178,7 +178,8 @@ impl<E> Recording<E> {
     /// For a failure, what to add to the command that repeats it.
     pub fn debugging_advice(&self) -> Option<String> {
         let seconds = |at: &Time| format!("{:.6}", at.since(Time::ZERO).as_secs_f64());
-        let moment = self.witnesses.first().map_or("end".to_owned(), seconds);
+        let of_cause = self.explanation.as_ref().and_then(|it| it.cause.moment.clone());
+        let moment = of_cause.unwrap_or_else(|| self.witnesses.first().map_or("end".to_owned(), seconds));
         (self.validity == Validity::Invalid).then(|| {
             format!(
                 "To debug it, add to the command below: `--stop-at {moment}` for all stacks, with \

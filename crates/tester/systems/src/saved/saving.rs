@@ -8,6 +8,7 @@ use ovid_checkers::history::Validity;
 use super::search::{may_lack_data, refine};
 use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode, sequel};
 use crate::args::SystemArgs;
+use crate::causes;
 use crate::run::{Recording, Session};
 
 /// Shrinks a failure and its rerun, and saves it if the flags ask for that. Returns lines for the report.
@@ -18,14 +19,14 @@ pub(crate) fn shrink_and_save(
     checks: &[Check],
 ) -> anyhow::Result<Vec<String>> {
     if mode(args) != Mode::On || !is_search(args) && session.settings.shrink_limit.is_zero() {
-        return Ok(Vec::from_iter(session.shrink(recording, repeated)?));
+        return shrink_and_explain(args, session, (recording, repeated));
     }
     let trail = Arc::clone(&repeated.as_ref().unwrap_or(recording).evidence.trail);
     let describe = |rerun: Option<&Recording>| {
         rerun.filter(|it| it.symptom.is_some()).map(|it| Failure::of(args, session, it, &trail))
     };
     let original = describe(repeated.as_ref());
-    let mut lines = Vec::from_iter(session.shrink(recording, repeated)?);
+    let mut lines = shrink_and_explain(args, session, (recording, repeated))?;
     let Some(original) = original else {
         let why = if recording.symptom.is_some() {
             "no second run has shown it"
@@ -44,6 +45,16 @@ pub(crate) fn shrink_and_save(
     let line = save(args, session, (original, shrunk), checks);
     lines.push(line.unwrap_or_else(|error| format!("The failure is NOT SAVED: {error:#}.")));
     Ok(lines)
+}
+
+fn shrink_and_explain(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    (recording, repeated): (&mut Recording, &mut Option<Recording>),
+) -> anyhow::Result<Vec<String>> {
+    let summary = session.shrink(recording, repeated)?;
+    causes::explain(args, session, (recording, repeated.as_ref()))?;
+    Ok(Vec::from_iter(summary))
 }
 
 fn save(

@@ -1,0 +1,131 @@
+//! Finds the [`Cause`] of a failure: change one thing in its case, and see whether the failure stays.
+//!
+//! An experiment continues from the last snapshot that it has in common with the previous one. They all run
+//! on one thread, which owns those snapshots, so their number does not depend on the machine.
+
+use indicatif::ProgressBar;
+use ovid_checkers::history::Validity;
+
+use super::{Recorded, Session};
+use crate::case::Case;
+use crate::cause::Cause;
+use crate::progress::progress_bar;
+use crate::recording::{Explanation, Recording};
+use crate::subject::Subject;
+
+/// What a change does to a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    SameFailure,
+    Passes,
+    /// The run has another symptom or no verdict. That is no pass.
+    FailsOtherwise,
+}
+
+/// The experiments on one failure, within a budget of runs.
+pub struct Experiments<'a, S: Subject> {
+    session: &'a Session<'a, S>,
+    judge: Judge<'a, S>,
+    runs: u32,
+    runs_max: u32,
+    is_cut_short: bool,
+    bar: ProgressBar,
+}
+
+/// A run with one change.
+pub struct Experiment<E> {
+    pub answer: Answer,
+    pub run: Recording<E>,
+}
+
+/// Two values of what was changed. They are neighbours unless the budget has ended.
+pub struct Edge<E> {
+    pub fails: u64,
+    /// The nearest value that does not give the same failure.
+    pub beyond: u64,
+    /// The runs with these values, unless they are those from which the search has started.
+    pub failing: Option<Recording<E>>,
+    pub other: Option<Experiment<E>>,
+}
+
+type Judge<'a, S> = Box<dyn Fn(&Recorded<S>) -> Answer + 'a>;
+
+impl<S: Subject> Session<'_, S> {
+    /// A command that does not shrink, such as a replay or a grader's run, has no budget for experiments.
+    pub fn experiments(&self, failed: &Recorded<S>) -> Experiments<'_, S> {
+        let symptom = failed.symptom.clone();
+        let judge = move |run: &Recorded<S>| match run.validity {
+            Validity::Valid => Answer::Passes,
+            Validity::Invalid if run.symptom == symptom => Answer::SameFailure,
+            _ => Answer::FailsOtherwise,
+        };
+        Experiments {
+            session: self,
+            judge: Box::new(judge),
+            runs: 0,
+            runs_max: if self.settings.shrink_limit.is_zero() { 0 } else { RUNS_MAX },
+            is_cut_short: false,
+            bar: progress_bar("looking for the cause", 0, 0),
+        }
+    }
+}
+
+impl<'a, S: Subject> Experiments<'a, S> {
+    /// Replaces the comparison of symptoms, for example by the result of one test of a suite.
+    #[must_use]
+    pub fn judged_by(self, judge: impl Fn(&Recorded<S>) -> Answer + 'a) -> Self {
+        Self { judge: Box::new(judge), ..self }
+    }
+
+    /// Replaces the usual budget, unless there is none.
+    #[must_use]
+    pub fn within(self, runs_max: u32) -> Self {
+        Self { runs_max: if self.runs_max == 0 { 0 } else { runs_max }, ..self }
+    }
+
+    pub fn runs_left(&self) -> u32 {
+        self.runs_max.saturating_sub(self.runs)
+    }
+
+    /// Returns `None` if the budget is spent, or if the user has interrupted the command.
+    pub fn run(&mut self, case: &Case) -> anyhow::Result<Option<Experiment<S::Evidence>>> {
+        let found = if self.runs_left() == 0 || self.session.is_stopped() {
+            None
+        } else {
+            self.runs += 1;
+            self.session.first_of(1, |_| case.clone(), |_, _| true, &self.bar)?
+        };
+        let run = found.map(|(_, run)| run).filter(|_| !self.session.is_stopped());
+        self.is_cut_short |= run.is_none();
+        Ok(run.map(|run| Experiment { answer: (self.judge)(&run), run }))
+    }
+
+    /// Bisects between a value that `fails` and a greater or smaller one that does not. Failure need not be
+    /// monotonic, so this finds one of possibly several edges.
+    pub fn bisect(
+        &mut self,
+        (fails, beyond): (u64, u64),
+        case: impl Fn(u64) -> Case,
+    ) -> anyhow::Result<Edge<S::Evidence>> {
+        let mut edge = Edge { fails, beyond, failing: None, other: None };
+        while edge.fails.abs_diff(edge.beyond) > 1 {
+            let middle = edge.fails.midpoint(edge.beyond);
+            match self.run(&case(middle))? {
+                Some(Experiment { answer: Answer::SameFailure, run }) => {
+                    (edge.fails, edge.failing) = (middle, Some(run));
+                }
+                Some(other) => (edge.beyond, edge.other) = (middle, Some(other)),
+                None => break,
+            }
+        }
+        Ok(edge)
+    }
+
+    /// Adds to a cause what the experiments have cost. `passing` is the nearest run that has passed.
+    pub fn conclude(self, cause: Cause, passing: Option<Recorded<S>>) -> Explanation<S::Evidence> {
+        let cause = Cause { runs: self.runs, is_cut_short: self.is_cut_short, ..cause };
+        Explanation { cause, passing: passing.map(Box::new) }
+    }
+}
+
+const RUNS_MAX: u32 = 30;

@@ -25,7 +25,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_stepper::{
-    Discard, DiskUse, Error, Files, Notice, Program, Resource, StartupCache, Step, Stepper, Stream,
+    Discard, DiskUse, Error, Files, Notice, Program, Resource, StartupCache, Step, Stepper, Stream, Variation,
 };
 
 use self::collisions::Collisions;
@@ -58,6 +58,7 @@ pub struct Engine {
     now: Time,
     /// See [`calendar`].
     time_of_day_ns: u64,
+    variation: Variation,
     network: Rc<RefCell<Network>>,
     running: SortedMap<u32, Process>,
     /// Hosts with the same place share their files.
@@ -159,6 +160,7 @@ impl Engine {
             settings,
             now: Time::ZERO,
             time_of_day_ns: calendar::time_of_day_ns(settings.seed),
+            variation: Variation::default(),
             network: Rc::new(RefCell::new(Network::new(settings.seed))),
             running: SortedMap::new(),
             files: SortedMap::new(),
@@ -190,6 +192,12 @@ impl Engine {
 
     pub fn network(&self) -> RefMut<'_, Network> {
         self.network.borrow_mut()
+    }
+
+    /// Chooses the machine of the network, and of the programs that start from now on.
+    pub fn vary(&mut self, variation: Variation) {
+        self.variation = variation;
+        self.network().vary(variation);
     }
 
     /// Logs the system calls of the programs that start from now on. A snapshot leaves the log out.
@@ -226,6 +234,7 @@ impl Engine {
             program.hash_seed = Some(hash(&("hashes", host, turn)));
         }
         program.epoch_ns = self.epoch_for(program.epoch_ns);
+        program.variation = self.variation;
         program.logs_calls |= self.call_log.is_some();
         // Programs build unique ids and random seeds from their process id and their start time, so both
         // differ between hosts, as they do on real machines.

@@ -34,6 +34,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
+use ovid_stepper::Variation;
 use ovid_stepper::debuggers::DEBUGGER_PORT;
 use ovid_stepper::net::{Protocol, SocketId, State};
 use serde_json::json;
@@ -54,6 +55,7 @@ use crate::record::Record;
 #[derive(Clone)]
 pub struct Network {
     seed: u64,
+    variation: Variation,
     now: Time,
     hosts: SortedMap<u32, Host>,
     /// Without it, there is no name server.
@@ -115,6 +117,8 @@ struct Host {
     forwarded_ports: SortedMap<u16, (u32, SocketAddr)>,
     /// Selects the next ephemeral port.
     ports_used: u64,
+    /// The port that `bind` has chosen last.
+    latest_bound: Option<u16>,
     wakes: Vec<(SocketId, i16)>,
     /// Who has delivered data to its program since that program's last step, and over which connection.
     senders: SortedSet<(u32, Option<SocketId>)>,
@@ -157,6 +161,7 @@ impl Network {
         Self {
             seed,
             now: Time::ZERO,
+            variation: Variation::default(),
             hosts: SortedMap::new(),
             zone: None,
             unpowered: SortedSet::new(),
@@ -197,6 +202,7 @@ impl Network {
             private_ports: SortedSet::new(),
             forwarded_ports: SortedMap::new(),
             ports_used,
+            latest_bound: None,
             wakes: Vec::new(),
             senders: SortedSet::new(),
             has_release: false,
@@ -348,6 +354,10 @@ impl Network {
         for ends in self.links.keys().copied().collect::<Vec<_>>() {
             self.link(ends).reseed(seed, ends);
         }
+    }
+
+    pub(crate) fn vary(&mut self, variation: Variation) {
+        self.variation = variation;
     }
 
     pub(crate) fn hide_port(&mut self, host: u32, port: u16) {

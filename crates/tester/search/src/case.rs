@@ -10,6 +10,8 @@ use ovid_agent::text::plural;
 use ovid_agent::time::Time;
 use serde::{Deserialize, Serialize};
 
+use crate::machine::Machine;
+
 /// The parameters that differ between the runs of one command.
 #[derive(Clone, Debug)]
 pub struct Case {
@@ -18,6 +20,8 @@ pub struct Case {
     pub selection: Selection,
     /// The most holds of threads.
     pub holds: Option<u64>,
+    /// The sources of variation that the seed does not choose.
+    pub machine: Machine,
     /// The faults that a sweep has chosen, in the order of time. No planned fault follows them.
     pub crash_points: Vec<CrashPoint>,
     /// What replaces the seed's faults and holds in a run around a saved failure. Only the subject reads it.

@@ -6,6 +6,8 @@
 //! machine, and [`Results`] is its folder in the [`store`]. A [`Budget`] limits a search by counted work.
 //! [`Experiments`] on a failure find its [`Cause`].
 //!
+//! A case may fix the [`Machine`], which its seed otherwise chooses.
+//!
 //! This crate knows no workload, no cluster and no suite. A subject says which [`Choices`] it has, and the
 //! search varies and mentions only those.
 //!
@@ -14,6 +16,7 @@
 mod budget;
 mod case;
 mod cause;
+mod machine;
 mod process;
 mod progress;
 mod recording;
@@ -32,6 +35,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use self::budget::{Budget, work_of};
 pub use self::case::{CHOSEN_CRASH, Case, Choices, ChosenFault, CrashPoint, Happened, Numbers, Selection};
 pub use self::cause::{Cause, Line, Place};
+pub use self::machine::{Day, Machine, Scope, Source, TimeOfDay};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
 pub use self::progress::{Pace, is_past, print_costs, progress_bar, real_now};
 pub use self::recording::threads::{LONGEST_HOLD, Threads};

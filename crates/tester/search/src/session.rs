@@ -30,6 +30,7 @@ use self::measuring::{Measured, Measurement};
 use crate::budget::Budget;
 use crate::case::{Case, Selection};
 use crate::lock;
+use crate::machine::Machine;
 use crate::progress::{Pace, ProgressLog, progress_bar};
 use crate::recording::Recording;
 use crate::scratch::Scratch;
@@ -46,10 +47,11 @@ pub struct Settings {
     pub store: PathBuf,
     /// By default, the number of CPUs.
     pub jobs: Option<NonZeroUsize>,
-    /// With the next two, the default of each [`Case`].
+    /// With the next three, the default of each [`Case`].
     pub time_limit_s: u64,
     pub selection: Selection,
     pub holds: Option<u64>,
+    pub machine: Machine,
     /// In seconds of work; see [`Budget`].
     pub shrink_limit: Duration,
     pub logs_calls: bool,
@@ -133,6 +135,7 @@ impl<'a, S: Subject> Session<'a, S> {
             time_limit_s: self.settings.time_limit_s,
             selection: self.settings.selection.clone(),
             holds: self.settings.holds,
+            machine: self.settings.machine,
             crash_points: Vec::new(),
             steering: None,
         }

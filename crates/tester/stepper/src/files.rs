@@ -27,7 +27,7 @@ pub(crate) mod contents;
 mod copies;
 pub(crate) mod durability;
 mod extents;
-mod folder;
+pub(crate) mod folder;
 mod handle;
 mod image;
 pub(crate) mod inode;

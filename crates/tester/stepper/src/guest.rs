@@ -136,7 +136,7 @@ fn own_call(mut call: i64, [first, second, third, fourth]: [u64; 4]) -> i64 {
 /// `stack` is the caller's stack pointer. Go has the result there, and a C library a frame of its own.
 extern "C" fn clock_gettime(clock: i32, time: &mut [u64; 2], stack: usize) -> i32 {
     let may_be_printing = time.as_ptr().addr() == stack || shared().thread().is_interpreted.get();
-    let Some(time_ns) = shared().clock.read_freely(clock, may_be_printing) else {
+    let Some(time_ns) = shared().read_clock(clock, may_be_printing) else {
         return call_clock_gettime(clock, time);
     };
     *time = Layout::Timespec.encode(time_ns);

@@ -26,14 +26,17 @@ pub enum IncidentKind {
     /// A thread has computed for milliseconds without a system call. Only the real clock shows that, so it
     /// must not decide a verdict.
     Computation,
+    /// A folder has been listed in a [seeded order](crate::Variation::listings). The text has its path and its
+    /// first names.
+    Listing(String),
 }
 
 impl Incident {
-    /// Whether both are computations, or refused calls, or missing ones.
+    /// Whether both are computations, or listings, or refused calls, or missing ones.
     pub fn is_like(&self, other: &Self) -> bool {
         match (&self.kind, &other.kind) {
             (IncidentKind::Call(one), IncidentKind::Call(other)) => discriminant(one) == discriminant(other),
-            (one, other) => one == other,
+            (one, other) => discriminant(one) == discriminant(other),
         }
     }
 

@@ -68,6 +68,7 @@ mod strategy;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod sys;
 mod user_limits;
+mod variation;
 mod work;
 // `build.rs` compiles it. This declaration is for rustfmt.
 #[cfg(any())]
@@ -101,6 +102,7 @@ pub use self::linux::{
 pub use self::session::without_session;
 pub use self::strategy::Strategy;
 pub use self::user_limits::UserLimits;
+pub use self::variation::{Ports, Seconds, Variation};
 pub use self::work::Work;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
@@ -126,6 +128,8 @@ pub struct Program {
     pub pid: u32,
     /// The calendar time at virtual time 0, which is [`EPOCH_NS`] by default.
     pub epoch_ns: u64,
+    /// How its machine differs from the plain one.
+    pub variation: Variation,
     /// The variables of the environment, or `None` for those of this process.
     pub environment: Option<Vec<(OsString, OsString)>>,
     /// How long a thread may compute before the real clock preempts it, and how long it may block in the
@@ -177,6 +181,7 @@ impl Program {
             hash_seed: None,
             pid: 1000,
             epoch_ns: EPOCH_NS,
+            variation: Variation::default(),
             environment: None,
             stall_limit: Duration::from_secs(10),
             cancel: Arc::default(),

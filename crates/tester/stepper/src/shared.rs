@@ -24,6 +24,7 @@ pub(crate) mod mailboxes;
 pub(crate) mod number;
 pub(crate) mod quick;
 pub(crate) mod random;
+pub(crate) mod speed;
 mod turns;
 
 use core::cell::Cell;
@@ -35,6 +36,7 @@ use self::epolls::Epolls;
 use self::lent_files::LentFiles;
 use self::mailboxes::Mailboxes;
 use self::random::Random;
+use self::speed::Speed;
 
 #[repr(C)]
 pub(crate) struct Shared {
@@ -47,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     /// When the host will have worked off its backlog; see [`costs`].
     backlog_end_ns: Cell<u64>,
+    pub(crate) speed: Speed,
     /// The host's CPU time when the running thread's turn began.
     turn_start_ns: Cell<u64>,
     pub(crate) schedule: Random,
@@ -111,6 +114,8 @@ pub(crate) struct Thread {
     pub(crate) state_at_counter: Cell<u64>,
     /// Its CPU time before the current turn.
     pub(crate) cpu_ns: Cell<u64>,
+    /// The time that its work has taken, and that has not passed yet; see [`speed`].
+    pub(crate) debt_ns: Cell<u64>,
     /// Whether its runtime may read a monotonic [`clock`] in order to print.
     pub(crate) is_interpreted: Flag,
     /// Whether it has already stalled before its current call.

@@ -72,7 +72,7 @@ impl PackedTests {
 impl Results {
     fn place(&mut self, test: TestResult, detail: Detail) -> usize {
         let message = if detail.messages { test.message } else { String::new() };
-        let test = TestResult { message, times: Vec::new(), computes: false, ..test };
+        let test = TestResult { message, times: Vec::new(), computes: false, listings: Vec::new(), ..test };
         let mut hasher = DefaultHasher::new();
         (&test.name, test.outcome as u8, &test.message, &test.refusal).hash(&mut hasher);
         test.grading.score.map(f64::to_bits).hash(&mut hasher);

@@ -22,6 +22,9 @@ pub struct TestResult {
     pub(crate) times: Vec<RangeInclusive<Time>>,
     #[serde(skip)]
     pub computes: bool,
+    /// The folders that it has listed, each with the order of its names.
+    #[serde(skip)]
+    pub listings: Vec<String>,
 }
 
 /// What only the grader needs to know of a test. The numbers and words are those of Gradescope.
@@ -119,6 +122,7 @@ impl TestResult {
             grading: Grading::default(),
             times: Vec::new(),
             computes: false,
+            listings: Vec::new(),
         }
     }
 }

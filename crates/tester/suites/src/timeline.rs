@@ -25,6 +25,8 @@ pub enum DifferenceKind {
     /// A call has failed that most programs only probe for.
     Missing(String),
     Computation,
+    /// A folder has been listed in the order that this text shows.
+    Listing(String),
 }
 
 /// Whose a difference is.
@@ -100,6 +102,7 @@ impl TestResult {
         let is_own = self.overlaps(during) && !matches!(owner, Owner::Thread(name) if !self.has_thread(name));
         let refusal = match kind {
             DifferenceKind::Computation => return self.computes |= is_own && self.names_any(&CLOCKS),
+            DifferenceKind::Listing(text) => return self.listings.extend(is_own.then(|| text.clone())),
             // A fixture that an earlier test has begun may be broken for this one too.
             DifferenceKind::Refused(text) => {
                 (is_own || is_earlier && (names_refusal || matches!(owner, Owner::Setup))).then_some(text)

@@ -10,7 +10,9 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use clap::builder::ArgPredicate;
 use ovid_cluster::{NodeFiles, Room, SECONDS_MAX};
-use ovid_search::{CrashPoint, DebugArgs, Measured, Numbers, RunHash, Seeds, Selection, Settings, Shard};
+use ovid_search::{
+    CrashPoint, DebugArgs, Machine, Measured, Numbers, RunHash, Seeds, Selection, Settings, Shard,
+};
 use ovid_shell::{self as shell, quoted};
 
 use self::saved::SavedArgs;
@@ -81,6 +83,11 @@ pub struct SystemArgs {
     #[arg(long, value_parser = date::parse)]
     #[arg(help_heading = "Suites and Compose projects")]
     pub(crate) date: Option<u64>,
+    /// Fix what seeds otherwise vary, such as speed=4,time=23:30, or all of it with `plain`. The names are
+    /// order, speed, time, seconds, listings, addresses, ports, listeners and pids
+    #[arg(long, value_name = "NAME=VALUE,...", conflicts_with_all = ["init", "merge"])]
+    #[arg(help_heading = "The search")]
+    pub(crate) machine: Option<Machine>,
     /// Leave out these services of the Compose project, such as one that needs Docker's socket
     #[arg(long, value_name = "SERVICES", value_delimiter = ',', conflicts_with_all = ["command", "init", "merge"])]
     #[arg(help_heading = "Suites and Compose projects")]
@@ -262,6 +269,7 @@ impl SystemArgs {
         }
         // Hidden files must stay hidden, and a graded program must not get the grader's variables.
         system.inherits &= !self.for_grader && self.server_folder.is_none();
+        system.machines.is_graded = self.for_grader;
         if let Some(epoch_ns) = self.date {
             system.layout.epoch_ns = epoch_ns;
             system.has_date = true;
@@ -294,6 +302,7 @@ impl SystemArgs {
             time_limit_s: self.time_limit.unwrap_or(system.time_limit_s),
             selection: Selection { requests: self.only_requests.clone(), faults: self.only_faults.clone() },
             holds: self.holds,
+            machine: self.machine.unwrap_or_default(),
             shrink_limit: Duration::from_secs(shrink_limit_s.into()),
             logs_calls: self.syscall_log,
             logs_progress: true,

@@ -7,6 +7,7 @@ mod fleet;
 pub(crate) mod implied;
 mod layout;
 mod lines;
+mod machine;
 mod server;
 mod services;
 mod suite;
@@ -36,6 +37,7 @@ use ovid_shell::Command;
 use ovid_trace::redaction::Redaction;
 
 use self::fleet::Fleet;
+use self::machine::Machines;
 pub(crate) use self::services::Permissions;
 use self::test::Finder;
 pub(crate) use self::test::{CHECKS, Driver, Role, Test};
@@ -64,6 +66,7 @@ pub(crate) struct System {
     pub(crate) inherits: bool,
     /// Whether the user has chosen the start of the calendar.
     pub(crate) has_date: bool,
+    pub(crate) machines: Machines,
     /// Set once a run has asked for a power loss for which it was not prepared.
     pub(crate) needs_tracking: AtomicBool,
     /// Whether the runs of a search list their gaps, for a [sweep](crate::sweep).
@@ -200,7 +203,6 @@ impl System {
             top.require("servers", "[servers], or list only client-pause and client-kill")?;
         }
         test_faults.retain(|kind| kind.hits_clients());
-        let digest = digest(source, compose.as_ref());
         let default_progress_s = 60 + compose.as_ref().map_or(0, |it| it.health_delay().as_secs());
         let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
         let setup = top.get("setup").map(|item| scope.script(item)).transpose()?;
@@ -229,6 +231,7 @@ impl System {
             mentions_control: if source.contains(CONTROL_PROGRAM) { true.into() } else { OnceLock::new() },
         };
         let system = Self {
+            digest: digest(source, cluster.compose.as_ref()),
             cluster,
             setup,
             test,
@@ -241,13 +244,12 @@ impl System {
             longest_start: seconds(&top, "longest-start", 0.0..=60.0)?.unwrap_or(Duration::from_secs(3)),
             inherits: top.get("surroundings").map_or(Ok(false), is_inherited)?,
             has_date: top.get("date").is_some(),
+            machines: Machines::read(&top)?,
             needs_tracking: AtomicBool::new(false),
             is_swept: false,
-            digest,
             redaction: Redaction::default(),
         };
-        system.check_faults(&top)?;
-        Ok(system)
+        system.check_faults(&top).map(|()| system)
     }
 
     fn check_faults(&self, top: &Table<'_>) -> Result<(), Mistake> {
@@ -324,13 +326,14 @@ fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     })
 }
 
-const KEYS: [&str; 21] = [
+const KEYS: [&str; 22] = [
     "faults",
     "client",
     "setup",
     "env",
     "network",
     "date",
+    "machine",
     "surroundings",
     "progress-timeout",
     "request-timeout",

@@ -1,8 +1,8 @@
 //! `ovid test`: tests the unmodified servers that a TOML [`file`] describes, or a plain suite.
 //!
 //! This crate is a subject of [`ovid_search`]. It turns a file, its [`args`] and its [`folders`] into a
-//! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`] and the [`paces`] of
-//! starts, and [`watchers`] find the faults' moments. Between the seeds, a [`sweep`] tries each fault in each
+//! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`], the [`paces`] of
+//! starts and its [`machines`], and [`watchers`] find the faults' moments. Between the seeds, a [`sweep`] tries each fault in each
 //! gap between two calls.
 //!
 //! A run's [`evidence`] says what it has tested. A failure gets one of the [`causes`], is [`saved`] as a test
@@ -25,6 +25,7 @@ mod file;
 mod folders;
 mod junit;
 mod linux;
+mod machines;
 mod outline;
 mod paces;
 mod replay;
@@ -305,6 +306,7 @@ fn plan(args: &SystemArgs, session: &Session<'_>) -> Plan {
     let mut hasher = FixedHasher::default();
     (system.digest, case.time_limit_s, format!("{:?}", case.selection)).hash(&mut hasher);
     case.holds.inspect(|count| count.hash(&mut hasher));
+    (!case.machine.is_empty()).then(|| case.machine.hash(&mut hasher));
     system.image_ids().iter().for_each(|id| id.hash(&mut hasher));
     if let Some(servers) = &system.folders().server_folder {
         digest_of_files(servers.image.first_files().iter().map(PathBuf::as_path)).hash(&mut hasher);

@@ -8,9 +8,9 @@ use ovid_shell::quoted;
 
 use crate::args::SystemArgs;
 use crate::attempt::Attempt;
-use crate::date;
 use crate::file::System;
 use crate::run::Recording;
+use crate::{date, machines};
 
 /// The whole command.
 pub(crate) fn of(args: &SystemArgs, system: &System, recording: &Recording) -> String {
@@ -26,7 +26,6 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
     words.extend(args.command.is_empty().then(|| quoted(&args.file.to_string_lossy())));
     let attempt = Attempt::of(case);
     words.push(attempt.as_ref().map_or_else(|| format!("--seed {}", case.seed), |it| it.flags()));
-    let case = attempt.as_ref().map_or(case, |it| &it.base);
     words.extend((!args.omit.is_empty()).then(|| format!("--omit {}", quoted(&args.omit.join(",")))));
     words.extend(args.tests.iter().map(|name| format!("--test {}", quoted(name))));
     words.extend(variation(system, case).map(|(flag, value)| format!("{flag} {value}")));
@@ -41,19 +40,21 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
 
 /// The flags that select the run of a case among those of its seed, each as one word.
 pub(crate) fn flags(system: &System, case: &Case) -> Vec<String> {
-    let attempt = Attempt::of(case);
-    let case = attempt.as_ref().map_or(case, |it| &it.base);
     variation(system, case).map(|(flag, value)| format!("{flag}={value}")).collect()
 }
 
 /// How a case differs from the plain run of its seed, as flags with their values.
 fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str, String)> {
+    let attempt = Attempt::of(case);
+    let machine = attempt.as_ref().map_or_else(|| machines::for_replay(system, case), |it| it.base.machine);
+    let case = attempt.as_ref().map_or(case, |it| &it.base);
     let time_limit_s = Some(case.time_limit_s).filter(|it| *it != system.time_limit_s);
     let points: Vec<_> =
         case.kept_crash_points().iter().map(|it| ("--crash-point", Some(it.to_string()))).collect();
     let flags = [
         ("--only-faults", case.selection.faults.as_ref().map(ToString::to_string)),
         ("--holds", case.holds.map(|it| it.to_string())),
+        ("--machine", (!machine.is_empty()).then(|| machine.to_string())),
         ("--only-requests", case.selection.requests.as_ref().map(ToString::to_string)),
     ];
     let first = [("--time-limit", time_limit_s.map(|it| it.to_string()))];

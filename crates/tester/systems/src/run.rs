@@ -24,12 +24,13 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_cluster::Context;
-use ovid_search::{Choices, Report, Subject, Trial, Visit};
+use ovid_search::{Choices, Machine, Report, Subject, Trial, Visit};
 
 pub(crate) use self::commands::COMMANDS;
 pub(crate) use self::verdict::review;
 use crate::evidence::{Evidence, TestLog};
 use crate::file::System;
+use crate::machines;
 use crate::watchers::Watchers;
 
 pub(crate) type Session<'a> = ovid_search::Session<'a, &'a System>;
@@ -41,6 +42,8 @@ struct Tester<'a> {
     context: Context<'a>,
     system: &'a System,
     seed: u64,
+    /// Every source of variation has a value in it.
+    machine: Machine,
     time_limit: Duration,
     visit: Option<Arc<Visit>>,
     watchers: Rc<RefCell<Watchers>>,
@@ -76,7 +79,8 @@ impl<'a> Tester<'a> {
         let watchers = Rc::<RefCell<Watchers>>::default();
         context.cluster().watch(watchers.clone());
         let (seed, time_limit) = (trial.case.seed, Duration::from_secs(trial.case.time_limit_s));
-        Self { context, system, seed, time_limit, visit: trial.visit.cloned(), watchers, log: Rc::default() }
+        let (machine, visit) = (machines::of(system, &trial.case), trial.visit.cloned());
+        Self { context, system, seed, machine, time_limit, visit, watchers, log: Rc::default() }
     }
 
     /// A task must not hold the result while it waits, or while it changes the cluster.

@@ -4,11 +4,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 
 use ovid_agent::sorted::SortedSet;
+use ovid_stepper::Ports;
 use ovid_stepper::net::{Errno, Protocol, SocketId, State};
 
 use super::Network;
 use super::packets::Route;
 use super::socket::Socket;
+use crate::numbers::hash;
 
 impl Network {
     pub(super) fn bind(&mut self, id: SocketId, address: SocketAddr) -> Result<(), Errno> {
@@ -36,25 +38,42 @@ impl Network {
         result
     }
 
-    /// Gives a socket an ephemeral port unless it holds one. It avoids the port with which the socket could
+    /// Gives a socket an ephemeral port unless it holds one. With the port of a `peer`, the socket could
     /// connect to itself.
-    pub(super) fn choose_port(&mut self, id: SocketId, avoided: Option<u16>) -> Result<(), Errno> {
+    pub(super) fn choose_port(&mut self, id: SocketId, peer: Option<u16>) -> Result<(), Errno> {
         if self.holds_port(id) {
             return Ok(());
         }
-        let host = self.socket(id).host;
-        for _ in EPHEMERAL_PORTS {
-            self.host(host).ports_used += 1;
-            let offset = self.host(host).ports_used % EPHEMERAL_PORTS.len() as u64;
-            let port = EPHEMERAL_PORTS.start + u16::try_from(offset).expect("the range is of ports");
-            let is_rival = |other| self.hosts[&host].address.is_none() || self.sockets[&other].host == host;
-            let is_reserved = Some(port) == avoided || self.hosts[&host].forwarded_ports.contains_key(&port);
-            if !is_reserved && !on_port(&self.bound, port).any(is_rival) {
-                self.socket(id).local.set_port(port);
-                return self.take_port(id);
-            }
+        let (host, first) = (self.socket(id).host, self.first_candidate(id, peer.is_some()));
+        let is_rival = |other| self.hosts[&host].address.is_none() || self.sockets[&other].host == host;
+        let is_free = |port: u16| {
+            let is_reserved = Some(port) == peer || self.hosts[&host].forwarded_ports.contains_key(&port);
+            !is_reserved && !on_port(&self.bound, port).any(is_rival)
+        };
+        let candidates = (first..EPHEMERAL_PORTS.end).chain(EPHEMERAL_PORTS.start..first);
+        let (tries, port) =
+            (1..).zip(candidates).find(|&(_, port)| is_free(port)).ok_or(Errno::ADDRNOTAVAIL)?;
+        self.host(host).ports_used += tries;
+        if peer.is_none() {
+            self.host(host).latest_bound = Some(port);
         }
-        Err(Errno::ADDRNOTAVAIL)
+        self.socket(id).local.set_port(port);
+        self.take_port(id)
+    }
+
+    /// The port at which the search for a free one begins. See `inet_csk_find_open_port` and
+    /// `__inet_hash_connect` in Linux.
+    fn first_candidate(&self, id: SocketId, has_peer: bool) -> u16 {
+        let host = &self.hosts[&self.sockets[&id].host];
+        let (count, random) = (host.ports_used + 1, hash(&(self.seed, host.ports_used)));
+        let released = host.latest_bound.filter(|&port| on_port(&self.bound, port).next().is_none());
+        let offset = match (self.variation.ports, released) {
+            (Ports::Consecutive, _) => count,
+            _ if has_peer => count.wrapping_mul(2),
+            (Ports::Reused, Some(port)) if random >> 63 == 0 => return port,
+            _ => random | 1,
+        };
+        EPHEMERAL_PORTS.start + u16::try_from(offset % EPHEMERAL_PORTS.len() as u64).expect("they are ports")
     }
 
     /// At least this many calls of [`Self::choose_port`] succeed.
@@ -165,7 +184,11 @@ impl Network {
         let group: Vec<_> = candidates().filter(|&id| rank(id) == Some(best)).collect();
         // `SO_REUSEPORT` spreads the senders over its sockets. With `SO_REUSEADDR`, the last one gets all.
         let is_spread = self.sockets[&group[0]].options.reuses_port;
-        Some(group[if is_spread { usize::from(source.port()) % group.len() } else { group.len() - 1 }])
+        let key = match self.variation.listeners {
+            0 => source.port(),
+            secret => (hash(&(secret, source, destination)) >> 48) as u16,
+        };
+        Some(group[if is_spread { usize::from(key) % group.len() } else { group.len() - 1 }])
     }
 
     /// That of `eth0` or of the loopback interface, unless the length field of IPv4 allows less.

@@ -250,6 +250,7 @@ impl TestArgs {
                 faults: stepping.only_faults.clone(),
             },
             holds: stepping.holds,
+            machine: ovid_search::Machine::default(),
             shrink_limit: Duration::from_secs(shrink_limit_s.into()),
             logs_calls: stepping.syscall_log,
             logs_progress: false,

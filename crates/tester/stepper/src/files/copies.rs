@@ -123,8 +123,8 @@ impl FileSystem {
 
     /// The entries of a folder that have an inode, each with its path.
     fn children(&self, path: &Path, folder: Ino) -> Vec<(PathBuf, Ino)> {
-        let entries = self.inode(folder).entries.starting_at(0);
-        entries.map(|(_, name, inode)| (path.join(OsStr::from_bytes(name)), self.covering(inode))).collect()
+        let entries = self.inode(folder).entries.all();
+        entries.map(|(name, inode)| (path.join(OsStr::from_bytes(name)), self.covering(inode))).collect()
     }
 
     fn export_file(&mut self, inode: Ino, path: &Path) -> io::Result<()> {

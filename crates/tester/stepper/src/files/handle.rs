@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use super::contents::Change;
 use super::durability::Scope;
+use super::folder::Order;
 use super::inode::{Content, Kind};
 use super::names::Entry;
 use super::{FileSystem, Image, Ino, Trouble};
@@ -68,7 +69,7 @@ impl Files {
     pub fn list(&self, folder: &Path) -> io::Result<Vec<(OsString, u32)>> {
         self.with(|table| {
             let inode = table.find(folder)?;
-            let all: Vec<_> = table.list(inode, 2)?.collect();
+            let all: Vec<_> = table.list(inode, 2, Order::default())?.collect();
             let mut entries = Vec::new();
             for listed in all {
                 let name = OsStr::from_bytes(&listed.name);
@@ -313,7 +314,7 @@ fn remove_tree(table: &mut FileSystem, entry: &Entry) -> Result<(), Errno> {
     while let Some(entry) = unfinished.last() {
         match entry.inode {
             Some(inode) if table.kind(inode) == Kind::Folder => {
-                let first = table.list(inode, 2)?.next();
+                let first = table.list(inode, 2, Order::default())?.next();
                 if let Some(first) = first {
                     unfinished.push(table.entry(inode, &first.name)?);
                     continue;

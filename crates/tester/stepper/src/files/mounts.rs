@@ -83,7 +83,7 @@ impl FileSystem {
             for (_, inode) in self.changes(top).into_iter().rev() {
                 let file = self.inode(inode);
                 // A folder stays if it leads to another mount.
-                if file.storage == Some(top) && file.entries.starting_at(0).next().is_none() {
+                if file.storage == Some(top) && file.entries.all().next().is_none() {
                     for (folder, name) in file.names.clone() {
                         self.set_entry(folder, &name, None);
                     }

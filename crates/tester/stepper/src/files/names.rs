@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use libc::{EBUSY, ENOTEMPTY, IN_ATTRIB, IN_CREATE, IN_DELETE, S_ISGID, S_ISVTX};
 
+use super::folder::Order;
 use super::inode::{Attributes, Caller, EXECUTE, Inode, Kind, READ, SETS_GROUP, WRITE};
 use super::journal::{Undo, What};
 use super::{FileSystem, Ino, Name};
@@ -250,7 +251,12 @@ impl FileSystem {
     }
 
     /// The entries of a folder from a position on, in order.
-    pub(crate) fn list(&mut self, folder: Ino, position: u64) -> Result<impl Iterator<Item = Listed>, Errno> {
+    pub(crate) fn list(
+        &mut self,
+        folder: Ino,
+        position: u64,
+        order: Order,
+    ) -> Result<impl Iterator<Item = Listed>, Errno> {
         if self.kind(folder) != Kind::Folder {
             return Err(Errno::NOTDIR);
         } else if self.is_deleted(folder) {
@@ -259,14 +265,14 @@ impl FileSystem {
         self.adopt_all(folder)?;
         let dots = [(0, &b"."[..], folder), (1, b"..", self.parent(folder))];
         let dots = dots.into_iter().filter(move |dot| dot.0 >= position);
-        Ok(dots.chain(self.inode(folder).entries.starting_at(position)).map(|(position, name, inode)| {
-            Listed {
+        Ok(dots.chain(self.inode(folder).entries.starting_at(position, order)).map(
+            |(position, name, inode)| Listed {
                 position,
                 name: name.to_vec(),
                 inode: inode.0,
                 kind: (self.kind(inode).bits() >> 12) as u8,
-            }
-        }))
+            },
+        ))
     }
 
     /// Returns the folder and the name.
@@ -391,7 +397,7 @@ impl FileSystem {
 
     fn check_empty(&mut self, inode: Ino) -> Result<(), Errno> {
         self.adopt_all(inode)?;
-        if self.inode(inode).entries.starting_at(0).next().is_some() { Err(Errno(ENOTEMPTY)) } else { Ok(()) }
+        if self.inode(inode).entries.all().next().is_some() { Err(Errno(ENOTEMPTY)) } else { Ok(()) }
     }
 
     pub(super) fn is_within(&self, mut folder: Ino, outer: Ino) -> bool {

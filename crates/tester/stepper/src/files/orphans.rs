@@ -124,7 +124,7 @@ impl FileSystem {
 
     pub(super) fn free(&mut self, number: Ino) {
         let inode = self.inodes.remove(&number).expect("an orphan is in the table");
-        assert!(inode.names.is_empty() && inode.entries.starting_at(0).next().is_none());
+        assert!(inode.names.is_empty() && inode.entries.all().next().is_none());
         self.orphans.remove(number);
         self.used_pages -= inode.charged_pages;
         self.disk.forget(number);

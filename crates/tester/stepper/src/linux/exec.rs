@@ -2,7 +2,7 @@
 //! that need no system call: the kernel's vDSO and the random bytes on its stack.
 //!
 //! [`commands`] starts the first process, and further ones from outside. [`relocation`] undoes randomized
-//! addresses. In a container, a process has a user from the image's [`accounts`], and [`loading`] gives it
+//! addresses, and [`scattering`] lets the seed choose them. In a container, a process has a user from the image's [`accounts`], and [`loading`] gives it
 //! the image's own loader.
 
 mod accounts;
@@ -10,6 +10,7 @@ pub(super) mod commands;
 pub(super) mod launch;
 mod loading;
 mod relocation;
+mod scattering;
 
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ use crate::host::call::{self, Call};
 use crate::host::execution::Execution;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::BASE;
+use crate::shared::speed::INTERPRETER_START_NS;
 
 impl Stepper {
     /// Prepares a process that is stopped at the end of `execve`, before its first instruction.
@@ -45,6 +47,10 @@ impl Stepper {
             process.language = language;
         }
         self.kernel.shared.slot(self.kernel.current).is_interpreted.set(language.is_interpreted());
+        self.kernel.shared.speed.begin_test();
+        if language.is_interpreted() {
+            self.kernel.shared.owe(INTERPRETER_START_NS);
+        }
         self.on_memory_prepared();
     }
 
@@ -132,6 +138,7 @@ impl Stepper {
         if let Some(execution) = execution {
             self.finish_execution(tracee, execution, numbers.get(1).copied(), &vector)?;
         }
+        self.scatter(tracee);
         // On x86-64, every process inherits this from its launch.
         if cfg!(target_arch = "aarch64") {
             let arguments = [libc::PR_SET_TSC as u64, libc::PR_TSC_SIGSEGV as u64];

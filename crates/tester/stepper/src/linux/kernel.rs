@@ -58,6 +58,7 @@ pub(super) mod storage;
 pub(super) mod streams;
 pub(super) mod table;
 pub(super) mod terminals;
+pub(super) mod test_starts;
 pub(super) mod threads;
 pub(super) mod timers;
 pub(super) mod trace_error;
@@ -141,6 +142,8 @@ pub(crate) struct Kernel<O: ?Sized = dyn Observer> {
     pub(crate) segments: Vec<Segment>,
     /// Separate from the schedule, so that a program's use of random numbers does not change that.
     pub(crate) entropy: Random,
+    /// See [`test_starts`].
+    tests_begun: u64,
 
     // The channels, and the network that only a server has.
     pub(crate) net: Rc<NetworkStack>,
@@ -179,6 +182,9 @@ impl<O> Kernel<O> {
         let private = Private::new(program).map_err(unavailable)?;
         let shared = Area::new().map_err(unavailable)?;
         shared.schedule.0.set(program.seed);
+        shared.speed.random.0.set(!program.seed);
+        shared.speed.slowness.set(program.variation.slowness);
+        shared.speed.has_edges.set(program.variation.seconds == crate::Seconds::Ending);
         let watchdog = Watchdog::of_this_thread()?;
         watchdog.begin(&program.cancel, program.stall_limit, shared.mapping());
         let (host, unwritten) = private.host(program).map_err(unavailable)?;
@@ -199,6 +205,7 @@ impl<O> Kernel<O> {
             watchdog,
             streams,
             entropy,
+            tests_begun: 0,
             shared: shared.clone(),
             tasks: SortedMap::new(),
             current: 0,
@@ -267,6 +274,7 @@ impl<O> Kernel<O> {
             watchdog: Rc::clone(&self.watchdog),
             program: Rc::clone(&self.program),
             entropy: self.entropy.clone(),
+            tests_begun: self.tests_begun,
             interfaces: self.interfaces.clone(),
             signals: self.signals.clone(),
             semaphores: self.semaphores.clone(),

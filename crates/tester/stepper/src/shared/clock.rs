@@ -123,7 +123,7 @@ impl Clock {
     }
 
     /// Reads a clock within the budget.
-    pub(crate) fn read_freely(&self, clock: i32, may_be_printing: bool) -> Option<u64> {
+    pub(super) fn read_freely(&self, clock: i32, may_be_printing: bool) -> Option<u64> {
         self.origin(clock).ok()?;
         self.budget.set(self.budget.get().wrapping_sub(1));
         let readings = READS_MAX.checked_sub(self.budget.get())?;
@@ -146,7 +146,7 @@ impl Clock {
 }
 
 /// Besides the real time: its coarse version, its alarm, and TAI.
-fn is_calendar(clock: i32) -> bool {
+pub(super) fn is_calendar(clock: i32) -> bool {
     matches!(clock, REALTIME | 5 | 8 | 11)
 }
 

@@ -75,6 +75,8 @@ impl Shared {
         self.count_call();
         if is_unobservable && self.thread().file_calls.get() < FREE_FILE_CALLS {
             return true;
+        } else if self.stalls_for_debt() {
+            return false;
         }
         let communicates =
             matches!(call, number::FUTEX | number::WRITE | number::WRITEV | number::SENDTO | number::SENDMSG);
@@ -93,6 +95,7 @@ impl Shared {
     pub(crate) fn count_call(&self) {
         self.calls.store(self.calls.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
         self.thread().has_stalled.set(false);
+        self.owe_for_call();
     }
 
     /// Holds the running thread at the entry of its call, even if it gets a signal.
@@ -109,7 +112,8 @@ impl Shared {
         } else if self.clock.is_steady.get() {
             return (due_ns < FOREVER_NS).then_some(due_ns + TICK_NS);
         }
-        let lateness_ns_max = if self.schedule.one_in(6) { LATENESS_NS_MAX } else { SLACK_NS_MAX };
+        let usual_ns_max = if self.schedule.one_in(6) { LATENESS_NS_MAX } else { SLACK_NS_MAX };
+        let lateness_ns_max = usual_ns_max * self.speed.lateness();
         // The next point of a grid with a random offset hardly ever moves if `due_ns` does by nanoseconds.
         let offset_ns = (due_ns < FOREVER_NS).then(|| self.schedule.below(lateness_ns_max))?;
         Some((due_ns + offset_ns).next_multiple_of(lateness_ns_max) - offset_ns)

@@ -3,13 +3,17 @@
 use ovid_cluster::hosts::CONTROL;
 
 use super::{Tester, reuse};
-use crate::paces;
+use crate::{machines, paces};
 
 impl Tester<'_> {
     /// Starts all servers, waits until they are ready, and runs the setups of the system and the test.
     pub(super) async fn boot(self) -> anyhow::Result<()> {
         let (system, seed) = (self.system, self.seed);
         let end = self.now() + system.progress_timeout;
+        let has_start = paces::start_of(system, seed).is_some();
+        if has_start {
+            self.choose_machine();
+        }
         self.cluster().set_pacer(paces::of_first_start(system, seed));
         self.start_servers().await?;
         if system.test.has_template {
@@ -26,8 +30,16 @@ impl Tester<'_> {
         let engine = self.cluster().engine.clone();
         reuse::save(&engine);
         engine.call(seed, move |engine| engine.reseed(seed));
+        if !has_start {
+            self.choose_machine();
+        }
         self.cluster().set_pacer(paces::of_restarts(system, seed));
         self.prepare_test().await?;
         self.cluster().declare_ready()
+    }
+
+    fn choose_machine(&self) {
+        let variation = self.machine.variation(self.system.layout.epoch_ns, &machines::zone(self.system));
+        self.cluster().engine.call(variation, move |engine| engine.vary(variation));
     }
 }

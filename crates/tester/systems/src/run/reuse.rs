@@ -18,15 +18,16 @@ use std::sync::atomic::Ordering;
 use ovid_agent::text::print_note;
 use ovid_cluster::{CAPTURE, Cluster, Fault, Hosts};
 use ovid_engine::{CallLog, Engine, Journal, Settings};
-use ovid_search::{Agent, Case, Trial};
+use ovid_search::{Agent, Case, Machine, Trial};
 
 use crate::file::System;
-use crate::paces;
+use crate::{machines, paces};
 
 /// Everything that decides how the servers start.
 #[derive(PartialEq)]
 struct Start {
     seed: u64,
+    machine: Option<Machine>,
     skews: Vec<Fault>,
     agent: Option<Agent>,
     tracks_all_writes: bool,
@@ -57,7 +58,8 @@ pub(super) fn cluster<'a>(
     // A person at a debugger must not see the run begin again.
     let tracks_all_writes = system.needs_tracking.load(Ordering::Relaxed) || trial.visit.is_some();
     let seed = paces::seeds_of_start(system, trial.case.seed).start;
-    let start = Start { seed, skews: skews.to_vec(), agent: trial.agent, tracks_all_writes };
+    let machine = paces::start_of(system, seed).map(|_| machines::of(system, &trial.case));
+    let start = Start { seed, machine, skews: skews.to_vec(), agent: trial.agent, tracks_all_writes };
     let mut cluster = restore_or_create(system, trial, start)?;
     if tracks_all_writes {
         cluster.track_all_writes();

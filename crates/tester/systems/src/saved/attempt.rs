@@ -110,6 +110,7 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
             faults: None,
         },
         holds: saved.holds.filter(|&count| count == 0 && failure.hold.is_none()).or(base.holds),
+        machine: base.machine.or(saved.machine),
         crash_points: Vec::new(),
         steering: Some(Arc::new(attempt)),
     }

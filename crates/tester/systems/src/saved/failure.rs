@@ -12,11 +12,11 @@ use ovid_search::{CHOSEN_CRASH, Case, RunHash, Subject as _, Symptom};
 use super::source::SavedHold;
 use crate::args::SystemArgs;
 use crate::attempt::SavedFault;
-use crate::faults;
 use crate::file::System;
 use crate::run::{Recording, Session};
 use crate::watchers::trail::{Onset, Sighting, Trail};
 use crate::watchers::trigger::{Trigger, real};
+use crate::{faults, machines};
 
 #[derive(Clone)]
 pub(crate) struct Failure {
@@ -90,7 +90,7 @@ impl Failure {
             test: run.evidence.failed_tests().next().map(|it| system.redaction.name(&it.name).into_owned()),
             finding: finding(session, run),
             symptom: symptom_of(system, run).unwrap_or_default(),
-            case: run.case.clone(),
+            case: Case { machine: machines::of(system, &run.case), ..run.case.clone() },
             hash: crate::replay::hash_of(system, run).portable(),
             faults: numbered(skews.chain(others).collect()),
             hold: last_hold.map(|hold| SavedHold::at(system, &hold.place)),

@@ -14,7 +14,7 @@ use ovid_agent::sorted::SortedSet;
 use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
 use ovid_cluster::{Fault, Kind, SECONDS_MAX, micros};
 use ovid_engine::links::Cut;
-use ovid_search::{Case, RunHash, Selection};
+use ovid_search::{Case, Machine, RunHash, Selection};
 use ovid_shell::unknown;
 
 use super::failure::{Failure, Owner, numbered};
@@ -33,8 +33,9 @@ pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) ->
     // A file has the lowest version that has its keys, so that colleagues with an earlier ovid can read it.
     let is_swept =
         !failure.case.crash_points.is_empty() || failure.faults.iter().any(|it| it.fault.withheld > 0);
-    let version =
-        if is_swept || failure.seeds > 0 { VERSION } else { 1 + u64::from(!failure.sequel.is_empty()) };
+    let has_machine = failure.case.machine != Machine::first();
+    let versions = [(4, has_machine), (3, is_swept || failure.seeds > 0), (2, !failure.sequel.is_empty())];
+    let version = versions.into_iter().find(|&(_, is_needed)| is_needed).map_or(1, |(version, _)| version);
     let mut lines = vec![HEADER.to_owned(), format!("version = {version}")];
     lines.push(match &failure.owner {
         Owner::System(name) => format!("system = {}", string(name)),
@@ -64,6 +65,7 @@ pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) ->
     lines.extend(selection.faults.iter().map(|numbers| format!("only-faults = \"{numbers}\"")));
     lines.extend(selection.requests.iter().map(|numbers| format!("only-requests = \"{numbers}\"")));
     lines.extend(holds.map(|count| format!("holds = {count}")));
+    lines.extend(has_machine.then(|| format!("machine = \"{}\"", failure.case.machine)));
     lines.push(format!("hash = \"{}\"\n", failure.hash));
     lines.join("\n")
 }
@@ -105,6 +107,7 @@ pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failur
             faults: optional(&run, "only-faults")?,
         },
         holds: optional(&run, "holds")?,
+        machine: optional::<Machine>(&run, "machine")?.unwrap_or_default().or(Machine::first()),
         crash_points: items(&run, "crash-point").map(parsed).collect::<Result<_, _>>()?,
         steering: None,
     };
@@ -323,7 +326,7 @@ fn list(values: impl IntoIterator<Item: Display>) -> String {
     format!("[{}]", values.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", "))
 }
 
-const VERSION: u64 = 3;
+const VERSION: u64 = 4;
 const SEEDS_OF_WEAK: u64 = 100;
 const HEADER: &str =
     "# A failure that `ovid test` has found, and runs before its seeds. Keep it in version control.";
@@ -343,8 +346,8 @@ const KEYS: [&str; 13] = [
     "run",
 ];
 const LINE_KEYS: [&str; 2] = ["place", "lines"];
-const RUN_KEYS: [&str; 7] =
-    ["seed", "time-limit", "crash-point", "only-faults", "only-requests", "holds", "hash"];
+const RUN_KEYS: [&str; 8] =
+    ["seed", "time-limit", "crash-point", "only-faults", "only-requests", "holds", "machine", "hash"];
 const FAULT_KEYS: [&str; 16] = [
     "kind",
     "victims",

@@ -103,7 +103,7 @@ impl Stepper {
             launch.paths = search_paths(&program.path, &launch);
         }
         let tracee = self.kernel.interceptor.launch(&program, launch)?;
-        let id = self.kernel.ids.add(tracee);
+        let id = self.kernel.ids.add(tracee, None);
         self.kernel.processes.add_leader(id, tracee, number);
         self.kernel.signals.add_process(id, None);
         self.kernel.storage.add_process(id, None);

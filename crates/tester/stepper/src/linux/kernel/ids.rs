@@ -1,6 +1,6 @@
 //! Process and thread ids. The program sees consecutive ones, and only its own processes exist for it.
 //!
-//! **Invariant.** An id is never used twice.
+//! An id is used again only on a machine that [reuses ids](crate::Variation::reuses_ids).
 
 use ovid_sorted::SortedMap;
 
@@ -28,12 +28,20 @@ impl Ids {
         Self { shown, real: self.real.iter().map(|(&id, tracee)| (id, copies[tracee])).collect(), ..*self }
     }
 
-    /// Returns the id of a new process, or of another thread of a known one.
-    pub(crate) fn add(&mut self, tracee: Tracee) -> i32 {
-        self.shown.entry(tracee).or_insert(self.next);
-        self.real.insert(self.next, tracee);
-        self.next += 1;
-        self.next - 1
+    /// Returns the id of a new process, or of another thread of a known one. That is the next, unless one is
+    /// `reused`.
+    pub(crate) fn add(&mut self, tracee: Tracee, reused: Option<i32>) -> i32 {
+        let id = reused.unwrap_or(self.next);
+        self.next += i32::from(reused.is_none());
+        self.shown.entry(tracee).or_insert(id);
+        let owner = self.real.insert(id, tracee);
+        assert!(owner.is_none(), "only a free id is used again");
+        id
+    }
+
+    /// Those of the latest ids whose threads have ended. The first process keeps its id for good.
+    pub(crate) fn latest_freed(&self) -> impl Iterator<Item = i32> {
+        (self.first + 1..self.next).rev().take(LATEST_IDS).filter(|id| !self.real.contains_key(id))
     }
 
     pub(crate) fn remove(&mut self, id: i32) {
@@ -74,6 +82,7 @@ impl ProcessIds for Ids {
 }
 
 pub(super) const INIT: i32 = 1;
+const LATEST_IDS: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -82,12 +91,12 @@ mod tests {
     #[test]
     fn a_process_outlives_its_threads_and_ids_are_not_reused() {
         let mut ids = Ids::new(10);
-        assert_eq!([ids.add(Tracee(500)), ids.add(Tracee(500))], [10, 11]);
+        assert_eq!([ids.add(Tracee(500), None), ids.add(Tracee(500), None)], [10, 11]);
         ids.remove(11);
         assert_eq!(ids.shown(Tracee(500)), 10);
         assert_eq!(ids.real_argument(11), Err(Errno(libc::ESRCH)));
         ids.remove(10);
         assert_eq!(ids.shown(Tracee(500)), 1);
-        assert_eq!(ids.add(Tracee(500)), 12);
+        assert_eq!(ids.add(Tracee(500), None), 12);
     }
 }

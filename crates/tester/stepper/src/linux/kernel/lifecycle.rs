@@ -56,7 +56,7 @@ impl Kernel {
     pub(crate) fn add_task(&mut self, task: Task, mask: u64) -> usize {
         assert!(self.has_free_slot(), "the caller checks the number of threads");
         assert_eq!(self.processes[&task.process].tracee, task.tracee, "a process has one kernel thread");
-        assert!(self.tasks.values().all(|other| other.id != task.id), "an id is never used twice");
+        assert!(self.tasks.values().all(|other| other.id != task.id), "two threads have different ids");
         let slot =
             (0..).zip(self.tasks.keys()).position(|(free, &used)| free != used).unwrap_or(self.tasks.len());
         assert!(!self.observers.delays(slot), "a hold ends with its thread");
@@ -68,8 +68,9 @@ impl Kernel {
         thread.mask.set(mask);
         thread.priority.set(crate::shared::priority::FIRST);
         thread.is_interpreted.set(self.shared.thread().is_interpreted.get());
+        let times = [&thread.due_ns, &thread.cpu_ns, &thread.debt_ns, &thread.state_at_counter];
         let rounds = [&thread.polls, &thread.ready_polls, &thread.file_calls];
-        for field in [&thread.due_ns, &thread.cpu_ns, &thread.state_at_counter].into_iter().chain(rounds) {
+        for field in times.into_iter().chain(rounds) {
             field.set(0);
         }
         debug!("stepper: thread started id={} process={}", task.id, task.process);

@@ -276,6 +276,11 @@ impl Processes {
         self.alive.iter().filter(move |(_, it)| it.relations.group == group).map(|(&id, _)| id)
     }
 
+    /// Whether an id still stands for a process, a zombie, a group, a session or a parent's thread.
+    pub(crate) fn mention(&self, id: i32) -> bool {
+        self.all().any(|(own, it)| [own, it.group, it.session, it.thread].contains(&id))
+    }
+
     /// Of a process or a zombie.
     pub(crate) fn relations(&self, id: i32) -> Result<Relations, Errno> {
         self.all().find(|it| it.0 == id).map(|it| it.1).ok_or(Errno(ESRCH))

@@ -13,6 +13,7 @@ use super::memory::Region;
 use super::python;
 use crate::FixedHasher;
 use crate::files::Ino;
+use crate::files::folder::Order;
 use crate::files::inode::Kind;
 use crate::files::names::Entry;
 use crate::host::call::Call;
@@ -126,7 +127,7 @@ impl Question {
         let found = match &self {
             Self::Listing(folder) => {
                 let mut table = kernel.storage.files.table();
-                let entries = table.list(*folder, 0).ok();
+                let entries = table.list(*folder, 0, Order::default()).ok();
                 entries.map(|all| digest(&all.map(|it| (it.name, it.inode, it.kind)).collect::<Vec<_>>()))
             }
             Self::Path { name, last, opening } => {

@@ -62,7 +62,7 @@ impl Replay {
                     shared.clock.refill_budget();
                     for index in 0..count {
                         let is_calendar = index < READS_MAX && calendar >> index & 1 == 1;
-                        shared.clock.read_freely(if is_calendar { REALTIME } else { MONOTONIC }, true);
+                        shared.read_clock(if is_calendar { REALTIME } else { MONOTONIC }, true);
                     }
                 }
                 Event::Call => shared.count_call(),

@@ -6,6 +6,9 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
 use super::{Action, Syscall, proc};
+use crate::IncidentKind;
+use crate::files::Ino;
+use crate::files::folder::Order;
 use crate::files::names::Listed;
 use crate::host::procfs;
 use crate::host::tracee::{Errno, Tracee};
@@ -38,10 +41,14 @@ impl Syscall<'_> {
         let file = self.descriptor(fd)?;
         let position = (&*file.file).stream_position()?;
         let (bytes, next) = if let Some(inode) = inode {
+            let order = Order::of(self.kernel.program.variation.listings);
+            if position == 0 && self.kernel.program.variation.listings != 0 {
+                self.note_listing(inode, &folder.shown, order)?;
+            }
             let mut table = self.kernel.storage.files.table();
             table.note_access(inode, self.kernel.interceptor.caller.now_ns);
             table.notify(inode, libc::IN_ACCESS);
-            encode(format, capacity, table.list(inode, position)?)?
+            encode(format, capacity, table.list(inode, position, order)?)?
         } else {
             encode(
                 format,
@@ -53,6 +60,28 @@ impl Syscall<'_> {
         self.call.tracee.write(buffer, &bytes)?;
         (&*file.file).seek(SeekFrom::Start(next.max(position)))?;
         Ok(Action::Return(bytes.len() as i64))
+    }
+
+    /// Only a folder with several names has an order.
+    fn note_listing(&mut self, inode: Ino, shown: &Path, order: Order) -> Result<(), Errno> {
+        let name = |entry: Listed| String::from_utf8_lossy(&entry.name).into_owned();
+        let mut names: Vec<_> = self
+            .kernel
+            .storage
+            .files
+            .table()
+            .list(inode, 2, order)?
+            .take(NAMES_NOTED + 1)
+            .map(name)
+            .collect();
+        if let Some(further) = names.get_mut(NAMES_NOTED) {
+            "...".clone_into(further);
+        }
+        if names.len() > 1 {
+            let text = format!("{} as {}", shown.display(), names.join(", "));
+            self.kernel.note_incident(IncidentKind::Listing(text));
+        }
+        Ok(())
     }
 
     fn terminal_entries(&self, shown: &Path) -> Option<Vec<Listed>> {
@@ -146,3 +175,4 @@ fn encode(
 
 /// The position in a listing of /proc from which on the entries are ids.
 const FIRST_ID: u64 = 1024;
+const NAMES_NOTED: usize = 4;

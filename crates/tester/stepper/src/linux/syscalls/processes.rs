@@ -74,7 +74,10 @@ impl Syscall<'_> {
             let kept = flags & (CLONE_VM | libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_PIDFD) as u64;
             self.kernel.fork(self.call, kept, in_parent)?
         };
-        let id = self.kernel.ids.add(tracee);
+        let reuses_id = self.kernel.program.variation.reuses_ids && !has(CLONE_THREAD);
+        let processes = &self.kernel.processes;
+        let reused = self.kernel.ids.latest_freed().find(|&id| reuses_id && !processes.mention(id));
+        let id = self.kernel.ids.add(tracee, reused);
         let mut task = Task::new(id, parent, tracee);
         task.credentials.clone_from(&self.kernel.task().credentials);
         task.priorities = self.kernel.task().priorities.of_child();
@@ -287,6 +290,7 @@ impl Syscall<'_> {
                 let name = self.call.tracee.read_string(value)?;
                 self.kernel.task_mut().name =
                     Some(String::from_utf8_lossy(&name[..name.len().min(15)]).into_owned());
+                self.kernel.shared.speed.begin_test();
                 self.kernel.on_thread_named();
             }
             libc::PR_GET_NAME => {

@@ -17,6 +17,7 @@ use crate::linux::kernel::environment;
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::storage::FileUse;
 use crate::linux::kernel::streams::Outlet;
+use crate::linux::kernel::test_starts::ANNOUNCEMENT_BYTES_MAX;
 use crate::linux::kernel::threads::{Interest, Until};
 use crate::shared::clock::TICK_NS;
 use crate::sys::Descriptor;
@@ -104,6 +105,9 @@ impl Syscall<'_> {
             return self.write_terminal(transfer, end);
         }
         let (file, metadata) = self.file_of(transfer.fd)?;
+        if self.kernel.watches_tests() {
+            self.kernel.note_announcement(&transfer.gather(ANNOUNCEMENT_BYTES_MAX).unwrap_or_default());
+        }
         if let Some(stream) =
             self.kernel.streams.output_stream(&metadata).filter(|_| transfer.offset.is_none())
         {

@@ -102,7 +102,10 @@ impl TestResult {
         let is_own = self.overlaps(during) && !matches!(owner, Owner::Thread(name) if !self.has_thread(name));
         let refusal = match kind {
             DifferenceKind::Computation => return self.computes |= is_own && self.names_any(&CLOCKS),
-            DifferenceKind::Listing(text) => return self.listings.extend(is_own.then(|| text.clone())),
+            DifferenceKind::Listing(text) => {
+                let is_new = is_own && self.listings.last() != Some(text);
+                return self.listings.extend(is_new.then(|| text.clone()));
+            }
             // A fixture that an earlier test has begun may be broken for this one too.
             DifferenceKind::Refused(text) => {
                 (is_own || is_earlier && (names_refusal || matches!(owner, Owner::Setup))).then_some(text)

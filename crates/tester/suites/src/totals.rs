@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ovid_agent::sorted::SortedMap;
 use ovid_checkers::history::Validity;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::reading::{Outcome, TestResult};
 
@@ -28,6 +28,32 @@ pub struct Total<'a> {
     seed: Option<u64>,
     pub replay: Option<&'a str>,
     pub message: String,
+    #[serde(flatten)]
+    pub rank: Option<&'a Rank>,
+}
+
+/// What a machine must do for a flaky test to fail.
+#[derive(Serialize, Deserialize)]
+pub struct Rank {
+    pub likelihood: Likelihood,
+    /// Of two tests with the same likelihood, the one with the higher degree needs more.
+    pub degree: u64,
+    /// What follows "needs".
+    pub needs: String,
+    /// The command of a failing run with no other deviation.
+    pub least: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Likelihood {
+    /// Machines do that every day.
+    Common,
+    Rare,
+    /// The plain command never runs the tests in that order.
+    OtherOrder,
+    /// It is more than an ordinary machine ever does.
+    Unlikely,
 }
 
 /// In the order of the table.
@@ -42,7 +68,12 @@ pub enum Verdict {
     Skipped,
 }
 
-pub fn totals<'a>(samples: impl Iterator<Item = Sample<'a>>, chosen: &'a [String]) -> Vec<Total<'a>> {
+/// The likeliest failures come first. A test that is excused by its rank has passed.
+pub fn totals<'a>(
+    samples: impl Iterator<Item = Sample<'a>>,
+    chosen: &'a [String],
+    rank_of: impl Fn(&str) -> Option<&'a Rank>,
+) -> Vec<Total<'a>> {
     let mut totals = SortedMap::new();
     let new = |name: &String| Total { name: name.clone(), ..Total::default() };
     for sample in samples {
@@ -57,7 +88,13 @@ pub fn totals<'a>(samples: impl Iterator<Item = Sample<'a>>, chosen: &'a [String
         }
     }
     let mut totals: Vec<_> = totals.into_values().collect();
-    totals.sort_by_key(|total| total.verdict);
+    for total in totals.iter_mut().filter(|total| total.failures > 0) {
+        total.rank = rank_of(&total.name);
+        if total.is_excused() {
+            total.verdict = Verdict::Passed;
+        }
+    }
+    totals.sort_by_key(|total| (total.verdict, total.rank.map(Rank::key)));
     totals
 }
 
@@ -78,23 +115,63 @@ pub fn table(totals: &[Total<'_>]) -> Vec<String> {
     };
     let mut lines =
         vec![format!("Tests: {}", words.into_iter().filter_map(count).collect::<Vec<_>>().join(", "))];
-    for total in totals.iter().filter(|it| totals.len() <= ROWS_MAX || it.verdict < Verdict::Passed) {
-        lines.push(format!("  {:20}  {}", total.rate(), total.name.replace('\n', " ")));
-        lines.extend(total.replay.map(|replay| format!("      {replay}")));
+    let is_named =
+        |it: &&Total<'_>| (totals.len() <= ROWS_MAX || it.verdict < Verdict::Passed) && !it.is_excused();
+    lines.extend(totals.iter().filter(is_named).flat_map(Total::rows));
+    for (likelihood, heading) in [(Likelihood::OtherOrder, OTHER_ORDER), (Likelihood::Unlikely, UNLIKELY)] {
+        let own: Vec<_> =
+            totals.iter().filter(|it| it.rank.is_some_and(|it| it.likelihood == likelihood)).collect();
+        lines.extend((!own.is_empty()).then(|| heading.to_owned()));
+        lines.extend(own.iter().take(ROWS_MAX).flat_map(|total| total.rows()));
+        lines.extend((own.len() > ROWS_MAX).then(|| format!("  and {} more", own.len() - ROWS_MAX)));
     }
     lines
+}
+
+impl Rank {
+    /// The likeliest has the least.
+    pub fn key(&self) -> (Likelihood, u64) {
+        (self.likelihood, self.degree)
+    }
+}
+
+impl Likelihood {
+    pub fn fails_run(self) -> bool {
+        self <= Self::Rare
+    }
 }
 
 impl<'a> Total<'a> {
     pub fn rate(&self) -> String {
         let Self { runs, failures, skips, .. } = self;
         match self.verdict {
+            _ if self.is_excused() => format!("failed in {failures} of {runs}"),
             Verdict::Failed => format!("FAILED in {failures} of {runs}"),
             Verdict::Unknown if runs + skips == 0 => "not reported".to_owned(),
             Verdict::Unknown => "inconclusive".to_owned(),
             Verdict::Passed => format!("passed in {runs} of {}", runs + skips),
             Verdict::Skipped => "skipped".to_owned(),
         }
+    }
+
+    /// Such as "rare: needs a machine 8 times slower".
+    pub fn need(&self) -> Option<String> {
+        let Rank { likelihood, needs, .. } = self.rank?;
+        Some(format!("{}needs {needs}", if *likelihood == Likelihood::Rare { "rare: " } else { "" }))
+    }
+
+    fn is_excused(&self) -> bool {
+        self.rank.is_some_and(|rank| !rank.likelihood.fails_run())
+    }
+
+    fn rows(&self) -> Vec<String> {
+        let replay = self.rank.and_then(|it| it.least.as_deref()).or(self.replay).map(str::to_owned);
+        let details =
+            [self.need(), replay].into_iter().flatten().map(|it| format!("      {}", it.replace('\n', " ")));
+        [format!("  {:20}  {}", self.rate(), self.name.replace('\n', " "))]
+            .into_iter()
+            .chain(details)
+            .collect()
     }
 
     fn add(&mut self, test: &TestResult, sample: &Sample<'a>) {
@@ -121,3 +198,6 @@ impl<'a> Total<'a> {
 }
 
 const ROWS_MAX: usize = 40;
+const OTHER_ORDER: &str =
+    "These fail only in another order of the tests, which the command itself never has:";
+const UNLIKELY: &str = "These count as passed, since they need more than an ordinary machine does:";

@@ -7,8 +7,9 @@
 //!
 //! A run's [`evidence`] says what it has tested. A failure gets one of the [`causes`], is [`saved`] as a test
 //! that outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
-//! [`reports`] present the outcome, with the command for its [`replay`] and the tests whose failures are
-//! [`steady`], and the [`coverage`] of the seeds. A suite can also run on [`linux`] itself.
+//! [`reports`] present the outcome, with the command for its [`replay`] and the [`coverage`] of the seeds.
+//! The [`flakiness`] of a suite's tests says which of them are [`steady`], and gives the others a [`ranking`].
+//! A suite can also run on [`linux`] itself.
 //! None of them shows the test's [`secrets`].
 
 mod args;
@@ -22,12 +23,14 @@ mod evidence;
 mod example;
 mod faults;
 mod file;
+mod flakiness;
 mod folders;
 mod junit;
 mod linux;
 mod machines;
 mod outline;
 mod paces;
+mod ranking;
 mod replay;
 mod reports;
 mod results;
@@ -51,7 +54,7 @@ use anyhow::ensure;
 use ovid_checkers::history::Validity;
 use ovid_engine::FixedHasher;
 use ovid_images::image;
-use ovid_search::{Found, Reached, Scratch, Shard, digest_of_files};
+use ovid_search::{Found, Reached, Scratch, Shard, digest_of_files, real_now};
 use ovid_shell::parent;
 use ovid_suites::Catalog;
 
@@ -60,7 +63,6 @@ use self::coverage::Reach;
 use self::evidence::Gap;
 use self::reports::{Outcome, Plan, Summary};
 use self::run::{Recording, Session};
-use self::steady::Steady;
 use self::sweep::{BetweenSeeds, Tally};
 
 /// `files` are the embedded files with their paths in the repository.
@@ -185,12 +187,13 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         .map(|it| &it.run)
         .or(runs.as_ref().map(|it| &it.0))
         .and_then(Recording::case_with_breakpoint);
-    let has_failed = runs.as_ref().is_some_and(|(it, _)| it.validity == Validity::Invalid);
-    let steady = match &mut runs {
-        Some((recording, _)) => find_steady(args, session, recording, &mut summaries)?,
-        None => Steady::default(),
+    let (steady, ranking) = match &mut runs {
+        Some(shown) => flakiness::judge(args, session, shown, &mut summaries)?,
+        None => Default::default(),
     };
-    if let Some((recording, repeated)) = runs.as_mut().filter(|_| has_failed) {
+    let has_failed =
+        |run: &Recording| run.validity == Validity::Invalid || run.evidence.linux_differs.is_some();
+    if let Some((recording, repeated)) = runs.as_mut().filter(|(run, _)| has_failed(run)) {
         if steady.explains(&recording.evidence) {
             remarks.push(NOT_FLAKY.to_owned());
         } else {
@@ -202,7 +205,7 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         runs = Some((run, repeated));
     }
     let mut outcome = Outcome::new(args, system, plan(args, session), summaries, checks, tally);
-    outcome.steady = steady;
+    (outcome.steady, outcome.ranking) = (steady, ranking);
     outcome.coverage = Reach::new(&reached, seeds.first, parent(&args.file), args.coverage.is_some());
     if let Some((recording, repeated)) = &runs
         && (args.seed_count() == 1 || args.syscall_log || recording.validity != Validity::Valid)
@@ -233,35 +236,16 @@ fn search(
         Ok(failure)
     };
     let sweep = session.subject.is_swept.then_some(&mut resume as _);
-    let found = session.search(&seeds, summarise, |run| continues_after(session, args, run), sweep)?;
+    let began = real_now();
+    let mut found = session.search(&seeds, &summarise, |run| continues_after(session, args, run), sweep)?;
+    if args.fail_fast
+        && let Some(rest) = seeds.after(found.summaries.len(), real_now().duration_since(began))
+        && flakiness::is_last_excused(args, session, &found.summaries)?
+    {
+        let later = session.search(&rest, &summarise, |_| true, None)?;
+        found.summaries.extend(later.summaries);
+    }
     Ok((found, between.sweep.tally()))
-}
-
-/// Finds the tests that are not flaky. With `--compare`, those that pass on Linux no longer fail their seeds.
-fn find_steady(
-    args: &SystemArgs,
-    session: &Session<'_>,
-    shown: &mut Recording,
-    summaries: &mut [Summary],
-) -> anyhow::Result<Steady> {
-    if args.for_grader || !shown.is_complete || session.is_stopped() {
-        return Ok(Steady::default());
-    }
-    let seeds: Vec<_> = summaries.iter().map(|summary| &summary.tests).collect();
-    let mut steady = Steady::find(session, shown, &seeds, args.compare)?;
-    if steady.explains(&shown.evidence) {
-        shown.threads.forget_holds();
-    }
-    if args.compare {
-        steady.compare(session, &shown.evidence, &session.subject.folders().source)?;
-        steady.excuse(&mut shown.validity, &mut shown.evidence);
-        for summary in summaries {
-            summary.evidence.tests = summary.tests.unpack();
-            steady.excuse(&mut summary.valid, &mut summary.evidence);
-            summary.evidence.tests = Vec::new();
-        }
-    }
-    Ok(steady)
 }
 
 /// Whether more seeds follow a failure. Only they can show how often a test fails, and whether others do.

@@ -21,6 +21,11 @@ pub(crate) fn of(system: &System, case: &Case) -> Machine {
     case.machine.or(system.machines.fixed).or(drawn)
 }
 
+/// The plain machine, apart from what the user has fixed, such as with `flag`.
+pub(crate) fn base(system: &System, flag: Machine) -> Machine {
+    flag.or(system.machines.fixed).or(if system.has_date { Machine::first() } else { Machine::PLAIN })
+}
+
 /// The time zone of the hosts.
 pub(crate) fn zone(system: &System) -> TimeZone {
     if system.inherits { TimeZone::system() } else { TimeZone::UTC }
@@ -34,7 +39,7 @@ pub(crate) fn for_replay(system: &System, case: &Case) -> Machine {
     if is_lost { case.machine.with(Source::Time, time) } else { case.machine }
 }
 
-fn scope(system: &System) -> Scope {
+pub(crate) fn scope(system: &System) -> Scope {
     if system.machines.is_graded {
         Scope::Lab
     } else if system.is_plain_suite() && system.servers.is_empty() {

@@ -28,6 +28,7 @@ use crate::coverage::Reach;
 use crate::evidence::{Evidence, Gap};
 use crate::file::System;
 use crate::junit::{self, Status};
+use crate::ranking::Ranking;
 use crate::results::Shown;
 use crate::run::Recording;
 use crate::saved::Check;
@@ -49,6 +50,8 @@ pub(crate) struct Outcome {
     saved: Vec<Check>,
     #[serde(default, rename = "not_flaky", skip_serializing_if = "Steady::is_empty")]
     pub(crate) steady: Steady,
+    #[serde(default, skip_serializing_if = "Ranking::is_empty")]
+    pub(crate) ranking: Ranking,
     #[serde(default, skip_serializing_if = "Tally::is_empty")]
     sweep: Tally,
     pub(crate) shown: Option<Shown>,
@@ -75,7 +78,7 @@ pub(crate) struct Plan {
 /// One seed, before any shrinking.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Summary {
-    seed: u64,
+    pub(crate) seed: u64,
     pub(crate) valid: Validity,
     hash: String,
     /// The command that repeats it, unless it has passed.
@@ -95,7 +98,7 @@ pub(crate) struct Summary {
     sanitizers: Option<String>,
     /// Whether such a report or a false assertion fails the seed, whatever its tests say.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_violation: bool,
+    pub(crate) has_violation: bool,
     #[serde(skip)]
     pub(crate) tests: PackedTests,
     /// Until the sweep has taken it.
@@ -129,6 +132,13 @@ impl Summary {
             tests,
             lead: (system.is_swept && has_passed).then(|| Lead::of(run)),
             evidence,
+        }
+    }
+
+    /// Makes it valid if nothing has failed but tests that do not fail the run.
+    pub(crate) fn excuse(&mut self, ranking: &Ranking) {
+        if self.valid == Validity::Invalid && !self.has_violation && ranking.excuses(&self.tests) {
+            self.valid = Validity::Valid;
         }
     }
 
@@ -218,6 +228,7 @@ impl Outcome {
             summaries,
             saved,
             steady: Steady::default(),
+            ranking: Ranking::default(),
             sweep,
             shown: None,
             images: system.images.digests(),
@@ -253,6 +264,7 @@ impl Outcome {
             }
             all.saved.extend(shard.saved);
             all.steady.merge(&shard.steady);
+            all.ranking.merge(shard.ranking);
             all.sweep.merge(shard.sweep);
             all.summaries.extend(shard.summaries);
             let rank = |shown: &Shown| {
@@ -346,7 +358,7 @@ impl Outcome {
             replay: it.replay.as_deref(),
             tests: it.tests.shared(),
         });
-        let mut tests = totals::totals(samples, &self.plan.tests);
+        let mut tests = totals::totals(samples, &self.plan.tests, |name| Some(&self.ranking.get(name)?.rank));
         let passing = self.steady.passing_on_linux();
         for test in tests.iter_mut().filter(|it| it.verdict == Verdict::Failed) {
             if passing.contains(test.name.as_str()) {

@@ -1,7 +1,7 @@
 //! Tells the tests that always fail from the flaky ones.
 //!
-//! A test that fails in every seed, and also when no thread is held, does not depend on a schedule. Either it
-//! is broken, or it needs something that virtual time lacks. Only a run on [`linux`] itself can say which.
+//! A test that fails in every seed, and also on the plain machine without holds, depends on neither. Either
+//! it is broken, or it needs something that virtual time lacks. Only a run on [`linux`] itself can say which.
 
 use std::path::Path;
 
@@ -13,8 +13,8 @@ use ovid_suites::{Outcome, PackedTests, TestResult};
 use serde::{Deserialize, Serialize};
 
 use crate::evidence::Evidence;
-use crate::linux;
 use crate::run::{Recording, Session};
+use crate::{linux, machines};
 
 /// The tests of a plain suite that are not flaky.
 #[derive(Default, Serialize, Deserialize)]
@@ -59,9 +59,11 @@ impl Steady {
             let failed: SortedSet<_> = failed.map(|it| &it.name).collect();
             always.retain(|name| failed.contains(name));
         }
-        if !always.is_empty() && shown.threads.holds().next().is_some() {
-            let unheld = names(&session.run_once(&Case { holds: Some(0), ..shown.case.clone() })?.evidence);
-            always.retain(|name| unheld.contains(name));
+        if !always.is_empty() {
+            let machine = machines::base(session.subject, session.settings.machine);
+            let plain = session.run_once(&Case { holds: Some(0), machine, ..shown.case.clone() })?;
+            let failed = names(&plain.evidence);
+            always.retain(|name| failed.contains(name));
         }
         let in_order = shown.evidence.failed_tests().filter(|test| always.contains(&test.name));
         let failure = |test: &TestResult| Failure {
@@ -102,7 +104,11 @@ impl Steady {
 
     /// Whether the test by which a run would be saved is one of these.
     pub(crate) fn explains(&self, evidence: &Evidence) -> bool {
-        evidence.failed_tests().next().is_some_and(|test| self.0.iter().any(|it| it.name == test.name))
+        evidence.failed_tests().next().is_some_and(|test| self.contains(&test.name))
+    }
+
+    pub(crate) fn contains(&self, test: &str) -> bool {
+        self.0.iter().any(|it| it.name == test)
     }
 
     pub(crate) fn passing_on_linux(&self) -> SortedSet<&str> {
@@ -133,7 +139,7 @@ impl Steady {
             return Vec::new();
         }
         let mut lines = vec![format!(
-            "Not flaky, having failed in {seeds} of {} and without holds:",
+            "Not flaky, having failed in {seeds} of {}, and on the plain machine without holds:",
             plural(seeds, "seed")
         )];
         for Failure { name, linux, difference, computes } in self.0.iter().take(ROWS_MAX) {

@@ -184,8 +184,10 @@ impl Network {
         let group: Vec<_> = candidates().filter(|&id| rank(id) == Some(best)).collect();
         // `SO_REUSEPORT` spreads the senders over its sockets. With `SO_REUSEADDR`, the last one gets all.
         let is_spread = self.sockets[&group[0]].options.reuses_port;
+        // Without a secret, they take turns, also if the senders have only even ports.
         let key = match self.variation.listeners {
-            0 => source.port(),
+            0 if self.variation.ports == Ports::Consecutive => source.port(),
+            0 => source.port() / 2,
             secret => (hash(&(secret, source, destination)) >> 48) as u16,
         };
         Some(group[if is_spread { usize::from(key) % group.len() } else { group.len() - 1 }])

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use jiff::civil::{Date, Time};
+use jiff::civil::{Date, Time, Weekday};
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 use ovid_agent::rng::Rng;
@@ -21,6 +21,7 @@ pub enum TimeOfDay {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Day {
     Today,
+    Sunday,
     /// The 31st, before a shorter month.
     MonthEnd,
     MonthStart,
@@ -30,6 +31,19 @@ pub enum Day {
     WinterTime,
     /// No seed chooses it. A test that also fails on this ordinary day has expired, and is not flaky.
     NextYear,
+}
+
+impl Day {
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Today | Self::NextYear => "another day",
+            Self::Sunday => "another day of the week",
+            Self::MonthEnd => "the last day of a long month",
+            Self::MonthStart => "the first day of a month",
+            Self::YearEnd => "the last day of a year",
+            Self::SummerTime | Self::WinterTime => "a day on which clocks change",
+        }
+    }
 }
 
 impl TimeOfDay {
@@ -60,6 +74,7 @@ impl TimeOfDay {
             5 => Self::On([Day::MonthEnd, Day::YearEnd][rng.index(2)], DAY_US - near),
             6 => Self::On([Day::MonthEnd, Day::MonthStart][rng.index(2)], any),
             7 => Self::On([Day::SummerTime, Day::WinterTime][rng.index(2)], [near, any][rng.index(2)]),
+            8 => Self::On(Day::Sunday, any),
             _ => Self::On(Day::Today, any),
         }
     }
@@ -108,6 +123,7 @@ impl TimeOfDay {
             if has_changes { zone.clone() } else { TimeZone::posix(NEW_YORK).expect("it is valid") };
         let date = dates.take(800).find(|&date| match day {
             Day::Today => true,
+            Day::Sunday => date.weekday() == Weekday::Sunday,
             Day::MonthEnd => date.day() == 31 && ![7, 12].contains(&date.month()),
             Day::MonthStart => date.day() == 1,
             Day::YearEnd => (date.month(), date.day()) == (12, 31),
@@ -134,8 +150,9 @@ const SECOND_US: u64 = 1_000_000;
 const DAY_US: u64 = 24 * TimeOfDay::HOUR_US;
 const MORNING: &str = "morning";
 const NEW_YORK: &str = "EST5EDT,M3.2.0,M11.1.0";
-const DAYS: [(Day, &str); 7] = [
+const DAYS: [(Day, &str); 8] = [
     (Day::Today, "today"),
+    (Day::Sunday, "sunday"),
     (Day::MonthEnd, "month-end"),
     (Day::MonthStart, "month-start"),
     (Day::YearEnd, "year-end"),

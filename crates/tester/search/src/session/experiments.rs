@@ -68,6 +68,13 @@ impl<S: Subject> Session<'_, S> {
             bar: progress_bar("looking for the cause", 0, 0),
         }
     }
+
+    /// Experiments on which a verdict rests, so that no flag takes their budget away. The caller judges them.
+    pub fn experiments_for_verdict(&self, runs_max: u32) -> Experiments<'_, S> {
+        let (judge, bar) =
+            (Box::new(|_: &_| Answer::FailsOtherwise), progress_bar("ranking the failures", 0, 0));
+        Experiments { session: self, judge, runs: 0, runs_max, is_cut_short: false, bar }
+    }
 }
 
 impl<'a, S: Subject> Experiments<'a, S> {

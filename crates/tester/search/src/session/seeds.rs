@@ -70,6 +70,18 @@ impl Seeds {
         self.count.saturating_sub(self.shard.index).div_ceil(self.shard.count) as usize
     }
 
+    /// Those that follow the shard's first `done`, unless they or the budget are used up.
+    pub fn after(&self, done: usize, spent: Duration) -> Option<Self> {
+        let skipped = u32::try_from(done).ok()?.checked_mul(self.shard.count)?;
+        let budget = match self.budget {
+            Some(budget) => Some(budget.checked_sub(spent)?),
+            None => None,
+        };
+        let first = self.first.wrapping_add(skipped.into());
+        Some(Self { first, count: self.count.checked_sub(skipped)?, budget, ..*self })
+            .filter(|it| it.own_count() > 0)
+    }
+
     fn at(&self, place: usize) -> u64 {
         self.first.wrapping_add(u64::from(self.shard.index) + place as u64 * u64::from(self.shard.count))
     }

@@ -48,6 +48,8 @@ fn junit_of_test(test: &totals::Total<'_>) -> junit::Case {
         Verdict::Unknown => Status::Error,
         Verdict::Skipped => Status::Skipped,
     };
-    let details = format!("{}\n{}", test.message, test.replay.unwrap_or_default()).trim().to_owned();
-    junit::Case { name: test.name.clone(), status, message: test.rate(), details }
+    let replay = test.rank.and_then(|it| it.least.as_deref()).or(test.replay);
+    let details = format!("{}\n{}", test.message, replay.unwrap_or_default()).trim().to_owned();
+    let message = test.need().map_or_else(|| test.rate(), |need| format!("{}; {need}", test.rate()));
+    junit::Case { name: test.name.clone(), status, message, details }
 }

@@ -1,0 +1,95 @@
+//! What the seeds of a plain suite say about its failed tests: which are [`Steady`], how the others rank, and
+//! which failure is therefore shown.
+
+use ovid_checkers::history::Validity;
+use ovid_search::Scope;
+
+use crate::args::SystemArgs;
+use crate::machines;
+use crate::ranking::Ranking;
+use crate::reports::Summary;
+use crate::run::{Recording, Session};
+use crate::steady::Steady;
+
+/// A run and its rerun.
+pub(crate) type Runs = (Recording, Option<Recording>);
+
+/// Changes the verdicts of the seeds whose failures do not count. `shown` is the first run that has not
+/// passed, and becomes the likeliest failure that is left.
+pub(crate) fn judge(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    shown: &mut Runs,
+    summaries: &mut [Summary],
+) -> anyhow::Result<(Steady, Ranking)> {
+    if args.for_grader || !shown.0.is_complete || session.is_stopped() {
+        return Ok(Default::default());
+    }
+    let steady = find_steady(args, session, &mut shown.0, summaries)?;
+    let ranking = rank(args, session, summaries, &steady)?;
+    for summary in &mut *summaries {
+        summary.excuse(&ranking);
+    }
+    let own = summaries.iter().find(|it| it.seed == shown.0.case.seed);
+    // A sanitizer's report or a broken test comes before any flake.
+    if ranking.is_empty() || own.is_some_and(|it| it.has_violation) || steady.explains(&shown.0.evidence) {
+        return Ok((steady, ranking));
+    }
+    let first_with = |validity| summaries.iter().find(|it| it.valid == validity);
+    match (ranking.likeliest(session)?, first_with(Validity::Invalid).or(first_with(Validity::Unknown))) {
+        (Some(likeliest), _) => *shown = likeliest,
+        (None, Some(first)) if first.seed == shown.0.case.seed => {}
+        (None, Some(first)) => *shown = session.run_twice(&session.case(first.seed))?,
+        (None, None) => shown.0.validity = Validity::Valid,
+    }
+    Ok((steady, ranking))
+}
+
+/// Whether a search that has ended at its first failure has found nothing that fails the run.
+pub(crate) fn is_last_excused(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    summaries: &[Summary],
+) -> anyhow::Result<bool> {
+    let ranking = rank(args, session, summaries, &Steady::default())?;
+    Ok(summaries.last().is_some_and(|last| !last.has_violation && ranking.excuses(&last.tests)))
+}
+
+/// A single seed is a replay, which shows its run as it is.
+fn rank(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    summaries: &[Summary],
+    steady: &Steady,
+) -> anyhow::Result<Ranking> {
+    if args.seed_count() == 1 || machines::scope(session.subject) != Scope::Suite {
+        return Ok(Ranking::default());
+    }
+    let judged = summaries.iter().filter(|summary| summary.valid != Validity::Unknown);
+    let seeds: Vec<_> = judged.map(|summary| (summary.seed, &summary.tests)).collect();
+    Ranking::new(args, session, &seeds, |test| steady.contains(test))
+}
+
+/// Finds the tests that are not flaky. With `--compare`, those that pass on Linux no longer fail their seeds.
+fn find_steady(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    shown: &mut Recording,
+    summaries: &mut [Summary],
+) -> anyhow::Result<Steady> {
+    let seeds: Vec<_> = summaries.iter().map(|summary| &summary.tests).collect();
+    let mut steady = Steady::find(session, shown, &seeds, args.compare)?;
+    if steady.explains(&shown.evidence) {
+        shown.threads.forget_holds();
+    }
+    if args.compare {
+        steady.compare(session, &shown.evidence, &session.subject.folders().source)?;
+        steady.excuse(&mut shown.validity, &mut shown.evidence);
+        for summary in summaries {
+            summary.evidence.tests = summary.tests.unpack();
+            steady.excuse(&mut summary.valid, &mut summary.evidence);
+            summary.evidence.tests = Vec::new();
+        }
+    }
+    Ok(steady)
+}

@@ -1,0 +1,161 @@
+//! Ranks the flaky tests of a plain suite by what a real machine must do for each to fail.
+//!
+//! The share of failing seeds says little, since seeds exaggerate. So [`trials`] take away from a failing seed
+//! one thing after another, until only its least deviation from the plain machine is left. That is what the
+//! test [`needs`]. The [`calendar`] has experiments of its own.
+//!
+//! **Invariant.** A test stops failing the run only if each of its examined failures needs more than an
+//! ordinary machine does, or another order of tests. A test that the budget leaves out fails the run.
+
+mod calendar;
+mod needs;
+mod trials;
+
+use ovid_agent::sorted::SortedMap;
+use ovid_search::{Case, Cause, Machine, Source};
+use ovid_suites::totals::{Likelihood, Rank};
+use ovid_suites::{Outcome, PackedTests};
+use serde::{Deserialize, Serialize};
+
+use self::needs::{Inquiry, Need};
+use self::trials::Trials;
+use crate::args::SystemArgs;
+use crate::machines;
+use crate::run::{Recording, Session};
+
+/// By the names of the tests.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Ranking(SortedMap<String, Ranked>);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Ranked {
+    #[serde(flatten)]
+    pub(crate) rank: Rank,
+    pub(crate) cause: Cause,
+    /// The least deviation that fails, and the nearest that passes. A report from a file has neither.
+    #[serde(skip)]
+    cases: Option<(Case, Option<Case>)>,
+}
+
+/// The results of the seeds, for one test.
+#[derive(Default)]
+struct Tally {
+    failed: Vec<(u64, Machine)>,
+    passed: Vec<Machine>,
+}
+
+impl Ranking {
+    /// Of the tests that have failed in the `seeds`, except those that are steady.
+    pub(crate) fn new(
+        args: &SystemArgs,
+        session: &Session<'_>,
+        seeds: &[(u64, &PackedTests)],
+        is_steady: impl Fn(&str) -> bool,
+    ) -> anyhow::Result<Self> {
+        let runs_max = RUNS_MIN.saturating_add(u32::try_from(seeds.len()).unwrap_or(u32::MAX));
+        let mut trials = Trials::new(args, session, runs_max);
+        let mut ranking = Self::default();
+        for (name, mut tally) in tallies(session, seeds).into_iter().filter(|(name, _)| !is_steady(name)) {
+            // The mildest machines have the least to take away, and are the hardest to excuse.
+            tally.failed.sort_by_key(|(seed, machine)| {
+                let harsh = [Source::Order, Source::Pids, Source::Speed, Source::Seconds];
+                (harsh.map(|source| machine.value(source)), *seed)
+            });
+            if let Some(need) = least_need(&mut trials, &name, &tally)? {
+                ranking.0.insert(name, need.ranked(&trials));
+            }
+        }
+        Ok(ranking)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn get(&self, test: &str) -> Option<&Ranked> {
+        self.0.get(test)
+    }
+
+    /// Whether some tests have failed, and none of them fails the run.
+    pub(crate) fn excuses(&self, tests: &PackedTests) -> bool {
+        let tests = tests.shared();
+        let mut failed = tests.iter().filter(|test| test.outcome == Outcome::Failed).peekable();
+        let is_excused = |name| self.get(name).is_some_and(|it| !it.rank.likelihood.fails_run());
+        failed.peek().is_some() && failed.all(|test| is_excused(&test.name))
+    }
+
+    /// The least failure of the likeliest test, with its rerun.
+    pub(crate) fn likeliest(
+        &self,
+        session: &Session<'_>,
+    ) -> anyhow::Result<Option<(Recording, Option<Recording>)>> {
+        let blamed = self.0.iter().filter(|(_, it)| it.rank.likelihood.fails_run());
+        let Some((name, Ranked { cause, cases: Some((failing, passing)), .. })) =
+            blamed.min_by_key(|(_, it)| it.rank.key())
+        else {
+            return Ok(None);
+        };
+        let (mut run, repeated) = session.run_twice(failing)?;
+        // A race is explained when the failure is shrunk.
+        if run.threads.holds().next().is_none() && run.evidence.failed_tests().any(|it| it.name == *name) {
+            let passing = passing.as_ref().map(|case| session.run_once(case)).transpose()?;
+            let explanation =
+                ovid_search::Explanation { cause: cause.clone(), passing: passing.map(Box::new) };
+            run.explanation = Some(explanation);
+        }
+        Ok(Some((run, repeated)))
+    }
+
+    /// Keeps the likelier rank of each test.
+    pub(crate) fn merge(&mut self, other: Self) {
+        for (name, ranked) in other.0 {
+            if self.get(&name).is_none_or(|own| ranked.rank.key() < own.rank.key()) {
+                self.0.insert(name, ranked);
+            }
+        }
+    }
+}
+
+/// Only of the tests that have failed without a refused call.
+fn tallies(session: &Session<'_>, seeds: &[(u64, &PackedTests)]) -> SortedMap<String, Tally> {
+    let mut tallies = SortedMap::<_, Tally>::new();
+    let machine = |seed| machines::of(session.subject, &session.case(seed));
+    for &(seed, tests) in seeds {
+        for test in tests.shared().iter().filter(|it| it.outcome == Outcome::Failed && it.refusal.is_none()) {
+            tallies.entry(test.name.clone()).or_default().failed.push((seed, machine(seed)));
+        }
+    }
+    if tallies.is_empty() {
+        return tallies;
+    }
+    for &(seed, tests) in seeds {
+        for test in tests.shared().iter().filter(|it| it.outcome == Outcome::Passed) {
+            if let Some(tally) = tallies.get_mut(&test.name) {
+                tally.passed.push(machine(seed));
+            }
+        }
+    }
+    tallies
+}
+
+/// Examines a few failing seeds, until one shows that the test can fail on an ordinary machine.
+fn least_need(trials: &mut Trials<'_>, name: &str, tally: &Tally) -> anyhow::Result<Option<Need>> {
+    let mut least: Option<Need> = None;
+    for &(seed, machine) in tally.failed.iter().take(SEEDS_EXAMINED_MAX) {
+        let Some(need) = Inquiry::new(trials, name, tally).need(seed, machine)? else {
+            return Ok(least);
+        };
+        // After one with another order, the later seeds have that too.
+        let is_final = need.likelihood != Likelihood::Unlikely;
+        least = least.into_iter().chain([need]).min_by_key(|it| (it.likelihood, it.degree));
+        if is_final {
+            break;
+        }
+    }
+    Ok(least)
+}
+
+/// The budget is this many runs, and one more for each seed.
+const RUNS_MIN: u32 = 70;
+const SEEDS_EXAMINED_MAX: usize = 2;

@@ -1,0 +1,115 @@
+//! What a failure needs of the calendar: a day, some hours, or the end of a second.
+
+use jiff::Timestamp;
+use ovid_agent::text::listed;
+use ovid_search::{Answer, Case, Day, Source, TimeOfDay};
+use ovid_suites::totals::Likelihood;
+
+use super::needs::{Inquiry, Need, Stop, with};
+use crate::machines;
+
+impl Inquiry<'_, '_> {
+    pub(super) fn of_seconds(&mut self, case: &Case) -> Result<Need, Stop> {
+        let halfway = with(case, Source::Seconds, HALFWAY);
+        if self.fails(&halfway)? {
+            let without = Some(self.without(Source::Seconds, case));
+            return self.conclude(
+                (Likelihood::Unlikely, 0),
+                "a calendar that jumps between tests",
+                case,
+                without,
+            );
+        }
+        let what = "a second or a millisecond that ends at the wrong moment";
+        let need = self.conclude((Likelihood::Rare, 0), what, case, Some(halfway))?;
+        let evidence =
+            need.passing.is_some().then(|| "It passes if it begins in the middle of a second.".to_owned());
+        Ok(Need { evidence: Vec::from_iter(evidence), ..need })
+    }
+
+    pub(super) fn of_time(&mut self, case: &Case) -> Result<Need, Stop> {
+        let on = |day, us| with(case, Source::Time, TimeOfDay::On(day, us).value());
+        let (day, us) = match TimeOfDay::of(case.machine.value(Source::Time)) {
+            TimeOfDay::On(day, us) => (day, us),
+            TimeOfDay::Morning => (Day::Today, self.start_of(case).1),
+        };
+        let noon = Some(self.without(Source::Time, case));
+        if !self.fails(&on(Day::Today, us))? {
+            let date = self.start_of(case).0;
+            return if self.fails(&on(Day::NextYear, us))? {
+                let later = self.start_of(&on(Day::NextYear, us)).0;
+                let need =
+                    self.conclude((Likelihood::Unlikely, 0), format!("a later date: {date}"), case, noon)?;
+                Ok(need.because(format!("It also fails on {later}, so something expires.")))
+            } else {
+                let what = format!("{}: {date} at {}", day.description(), clock(us));
+                self.conclude((Likelihood::Rare, 0), what, case, Some(on(Day::Today, us)))
+            };
+        }
+        let fraction = on(Day::Today, TimeOfDay::NOON_US + us % SECOND_US);
+        if self.fails(&fraction)? {
+            let what = "a start at a certain fraction of a second";
+            return self.conclude((Likelihood::Common, 5), what, &fraction, noon);
+        }
+        self.of_hours(&on(Day::Today, us), us)
+    }
+
+    /// `case` starts today at `us`. The trials start at half past, and are counted from noon.
+    fn of_hours(&mut self, case: &Case, us: u64) -> Result<Need, Stop> {
+        let time = |hour: u64| (hour + 11) % 24 * TimeOfDay::HOUR_US + TimeOfDay::HOUR_US / 2;
+        let at = |hour| with(case, Source::Time, TimeOfDay::On(Day::Today, time(hour)).value());
+        let own = (us / TimeOfDay::HOUR_US + 12) % 24 + 1;
+        let (mut failing, mut others) = (vec![us], Vec::new());
+        if self.fails(&at(own))? {
+            failing.clear();
+            for mut beyond in [0, 25] {
+                let mut fails = own;
+                while fails.abs_diff(beyond) > 1 {
+                    // Most such failures last for one hour, so the neighbour comes first.
+                    let neighbour = if beyond > own { own + 1 } else { own - 1 };
+                    let middle = if fails == own { neighbour } else { fails.midpoint(beyond) };
+                    *(if self.fails(&at(middle))? { &mut fails } else { &mut beyond }) = middle;
+                }
+                failing.push(time(fails));
+                others.extend((1..25).contains(&beyond).then_some(beyond));
+            }
+            failing.dedup();
+        } else {
+            others.push(own);
+        }
+        let mut passing = Vec::new();
+        for hour in others {
+            passing.extend((self.answer(&at(hour))? == Answer::Passes).then_some(time(hour)));
+        }
+        let noon = self.without(Source::Time, case);
+        passing.extend((self.answer(&noon)? == Answer::Passes).then_some(TimeOfDay::NOON_US));
+        let list = |times: &[u64]| listed(times.iter().map(|&us| clock(us)));
+        let passes =
+            if passing.is_empty() { String::new() } else { format!(", passes at {}", list(&passing)) };
+        let what = format!("a time of day: fails at {}{passes}", list(&failing));
+        let rank = if failing == [us] { (Likelihood::Rare, 0) } else { (Likelihood::Common, 50) };
+        self.conclude(rank, what, case, Some(noon))
+    }
+
+    /// The local date on which the calendar of a case starts, and the microseconds since its midnight.
+    fn start_of(&self, case: &Case) -> (String, u64) {
+        let system = self.trials.session.subject;
+        let (date_ns, zone) = (system.layout.epoch_ns, machines::zone(system));
+        let epoch_ns =
+            TimeOfDay::of(case.machine.value(Source::Time)).epoch_ns(date_ns, &zone).unwrap_or(date_ns);
+        let start = zone
+            .to_datetime(Timestamp::from_nanosecond(epoch_ns.into()).expect("it is before the year 9999"));
+        let since_midnight = start.duration_since(start.start_of_day()).unsigned_abs();
+        (start.strftime("%A %F").to_string(), ovid_cluster::micros(since_midnight))
+    }
+}
+
+/// Such as 23:30 or 23:59:58.
+fn clock(us: u64) -> String {
+    let text = TimeOfDay::On(Day::Today, us / SECOND_US * SECOND_US).to_string();
+    text.strip_suffix(":00").unwrap_or(&text).to_owned()
+}
+
+const SECOND_US: u64 = 1_000_000;
+/// The value `halfway` of the source.
+const HALFWAY: u64 = 2;

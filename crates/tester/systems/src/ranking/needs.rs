@@ -1,0 +1,287 @@
+//! Reduces one failure of one test to the least that it needs, and says how likely that is.
+//!
+//! Any change moves the threads' schedule too, and can so remove a failure by chance. A source that would
+//! excuse the test is therefore blamed only after a further run has confirmed it.
+
+use ovid_search::{Answer, Case, Cause, Machine, Source};
+use ovid_suites::totals::{Likelihood, Rank};
+
+use super::trials::Trials;
+use super::{Ranked, Tally};
+use crate::machines;
+
+pub(super) struct Need {
+    pub(super) test: String,
+    pub(super) likelihood: Likelihood,
+    /// Of two needs with the same likelihood, the one with the higher degree is rarer.
+    pub(super) degree: u64,
+    /// What follows "needs".
+    pub(super) what: String,
+    /// Whole sentences about the runs that show it.
+    pub(super) evidence: Vec<String>,
+    pub(super) failing: Case,
+    pub(super) passing: Option<Case>,
+}
+
+/// The experiments on one test.
+pub(super) struct Inquiry<'a, 'b> {
+    pub(super) trials: &'a mut Trials<'b>,
+    test: &'a str,
+    tally: &'a Tally,
+    /// The plain machine, apart from what the user has fixed.
+    pub(super) base: Machine,
+}
+
+/// Why the experiments have ended without a result.
+pub(super) enum Stop {
+    Budget,
+    Error(anyhow::Error),
+}
+
+impl Need {
+    pub(super) fn ranked(self, trials: &Trials<'_>) -> Ranked {
+        let replay = |case: &Case| trials.earlier(case).map(|trial| trial.replay.clone());
+        let cause = Cause {
+            conditions: self.evidence,
+            passing: self.passing.as_ref().and_then(replay),
+            runs: trials.count(),
+            ..Cause::new(format!("{} needs {} to fail", self.test, self.what))
+        };
+        let (likelihood, degree, needs) = (self.likelihood, self.degree, self.what);
+        let rank = Rank { likelihood, degree, needs, least: replay(&self.failing) };
+        Ranked { rank, cause, cases: Some((self.failing, self.passing)) }
+    }
+
+    pub(super) fn because(mut self, sentence: impl Into<String>) -> Self {
+        self.evidence.push(sentence.into());
+        self
+    }
+
+    /// The need of a failure that has needed both. `later` was found in the run that this one has left.
+    fn and(mut self, later: Self) -> Self {
+        self.evidence.extend(later.evidence);
+        let (likelihood, degree) = (self.likelihood, self.degree).max((later.likelihood, later.degree));
+        let what = format!("{} and {}", self.what, later.what);
+        Self { likelihood, degree, what, evidence: self.evidence, ..later }
+    }
+}
+
+impl<'a, 'b> Inquiry<'a, 'b> {
+    pub(super) fn new(trials: &'a mut Trials<'b>, test: &'a str, tally: &'a Tally) -> Self {
+        let base = machines::base(trials.session.subject, trials.session.settings.machine);
+        Self { trials, test, tally, base }
+    }
+
+    /// The test has failed in this seed, which has this machine. `None` if the budget has ended first.
+    pub(super) fn need(mut self, seed: u64, machine: Machine) -> anyhow::Result<Option<Need>> {
+        match self.reduce(seed, machine) {
+            Ok(need) => Ok(Some(need)),
+            Err(Stop::Budget) => Ok(None),
+            Err(Stop::Error(error)) => Err(error),
+        }
+    }
+
+    pub(super) fn answer(&mut self, case: &Case) -> Result<Answer, Stop> {
+        Ok(self.trials.run(case).map_err(Stop::Error)?.ok_or(Stop::Budget)?.answer(self.test))
+    }
+
+    pub(super) fn fails(&mut self, case: &Case) -> Result<bool, Stop> {
+        Ok(self.answer(case)? == Answer::SameFailure)
+    }
+
+    /// `other` is the nearest run that passes, if it does.
+    pub(super) fn conclude(
+        &mut self,
+        (likelihood, degree): (Likelihood, u64),
+        what: impl Into<String>,
+        failing: &Case,
+        other: Option<Case>,
+    ) -> Result<Need, Stop> {
+        let passing = match other {
+            Some(case) => (self.answer(&case)? == Answer::Passes).then_some(case),
+            None => None,
+        };
+        let (test, what, failing) = (self.test.to_owned(), what.into(), failing.clone());
+        Ok(Need { test, likelihood, degree, what, evidence: Vec::new(), failing, passing })
+    }
+
+    fn reduce(&mut self, seed: u64, machine: Machine) -> Result<Need, Stop> {
+        let whole = Case { machine, ..self.trials.session.case(seed) };
+        let unheld = Case { holds: Some(0), ..whole.clone() };
+        let plain = Case { machine: self.base, ..unheld.clone() };
+        if self.fails(&plain)? {
+            return self.of_plain_machine(&plain);
+        } else if !self.fails(&unheld)? {
+            return self.of_holds(whole);
+        }
+        let mut case = self.least_machine(unheld)?;
+        let mut all: Option<Need> = None;
+        for source in self.deviations(case.machine) {
+            let need = self.of_source(source, &case)?;
+            case = need.failing.clone();
+            all = Some(match all {
+                Some(earlier) => earlier.and(need),
+                None => need,
+            });
+        }
+        Ok(all.expect("the machine that fails is not the one that has passed"))
+    }
+
+    /// The likeliest first: those that the failing seeds share, and the passing ones lack.
+    fn deviations(&self, machine: Machine) -> Vec<Source> {
+        let mut sources: Vec<_> =
+            Source::all().filter(|&it| machine.value(it) != self.base.value(it)).collect();
+        sources.sort_by_key(|&source| {
+            let deviates = |machine: &Machine| machine.value(source) != self.base.value(source);
+            let failed_without = self.tally.failed.iter().filter(|(_, it)| !deviates(it)).count();
+            // Any time may seed a program's random numbers, so it comes last.
+            (
+                source == Source::Time,
+                failed_without,
+                self.tally.passed.iter().filter(|it| deviates(it)).count(),
+            )
+        });
+        sources
+    }
+
+    /// Keeps one source if that is enough, and otherwise drops one after another.
+    fn least_machine(&mut self, mut case: Case) -> Result<Case, Stop> {
+        let sources = self.deviations(case.machine);
+        for &source in &sources {
+            let single = Case { machine: self.base.with(source, case.machine.value(source)), ..case.clone() };
+            if self.fails(&single)? {
+                return Ok(single);
+            }
+        }
+        for &source in sources.iter().rev() {
+            let smaller = self.without(source, &case);
+            if self.fails(&smaller)? {
+                case = smaller;
+            }
+        }
+        Ok(case)
+    }
+
+    pub(super) fn without(&self, source: Source, case: &Case) -> Case {
+        with(case, source, self.base.value(source))
+    }
+
+    fn of_plain_machine(&mut self, plain: &Case) -> Result<Need, Stop> {
+        let is_slow = |machine: &Machine| machine.value(Source::Speed) > 0;
+        let Tally { failed, passed } = self.tally;
+        if passed.len() >= SLOW_PASSES_MIN
+            && passed.iter().all(is_slow)
+            && !failed.iter().any(|it| is_slow(&it.1))
+        {
+            let need = self.conclude((Likelihood::Unlikely, 0), "work that takes no time", plain, None)?;
+            return Ok(need.because("It has passed in every seed whose machine takes time to work."));
+        }
+        let what = if passed.is_empty() { "nothing unusual" } else { CHANCE };
+        let need = self.conclude((Likelihood::Common, 0), what, plain, None)?;
+        Ok(need.because("It also fails on the plain machine, and if no thread is held."))
+    }
+
+    fn of_holds(&mut self, whole: Case) -> Result<Need, Stop> {
+        let plain = Case { machine: self.base, ..whole.clone() };
+        let case = if self.fails(&plain)? { plain } else { whole };
+        self.answer(&case)?;
+        self.conclude((Likelihood::Rare, 0), "holds", &case, None)
+    }
+
+    fn of_source(&mut self, source: Source, case: &Case) -> Result<Need, Stop> {
+        let without = Some(self.without(source, case));
+        match source {
+            Source::Order => self.of_order(case),
+            Source::Speed => self.of_speed(case),
+            Source::Time => self.of_time(case),
+            Source::Seconds => self.of_seconds(case),
+            Source::Listings => {
+                let trial = self.trials.earlier(case).expect("it has failed");
+                let listings = trial.failure(self.test).map_or(&[][..], |it| &it.listings);
+                let what = match listings {
+                    [] => "another order of a folder's entries".to_owned(),
+                    [only] => format!("a listing in another order: {only}"),
+                    [.., last] => {
+                        format!("a listing in another order; the last of its {}: {last}", listings.len())
+                    }
+                };
+                self.conclude((Likelihood::Common, 1), what, case, without)
+            }
+            Source::Addresses => self.conclude((Likelihood::Common, 2), ADDRESSES, case, without),
+            Source::Listeners => self.conclude((Likelihood::Common, 3), LISTENERS, case, without),
+            Source::Ports => {
+                let random = with(case, source, 1);
+                if self.fails(&random)? {
+                    self.conclude(
+                        (Likelihood::Common, 4),
+                        "ports that are chosen at random",
+                        &random,
+                        without,
+                    )
+                } else {
+                    self.conclude((Likelihood::Rare, 0), RELEASED_PORT, case, without)
+                }
+            }
+            Source::Pids => self.conclude((Likelihood::Unlikely, 0), REUSED_ID, case, without),
+        }
+    }
+
+    fn of_order(&mut self, case: &Case) -> Result<Need, Stop> {
+        let without = Some(self.without(Source::Order, case));
+        if self.fails(&Case { seed: case.seed.wrapping_add(1), ..case.clone() })? {
+            self.conclude((Likelihood::OtherOrder, 0), "another order of the tests", case, without)
+        } else {
+            self.conclude((Likelihood::Common, 0), CHANCE, case, without)
+        }
+    }
+
+    fn of_speed(&mut self, case: &Case) -> Result<Need, Stop> {
+        let at = |factor| with(case, Source::Speed, factor);
+        let (mut passes, mut fails) = (0, case.machine.value(Source::Speed));
+        while fails - passes > 1 {
+            let middle = passes.midpoint(fails);
+            *(if self.fails(&at(middle))? { &mut fails } else { &mut passes }) = middle;
+        }
+        // A schedule that only happens to occur at one speed does not at the next.
+        let is_excessive = fails > ORDINARY_SLOWNESS_MAX;
+        if !self.fails(&at(2 * fails))? || is_excessive && !self.fails(&at(3 * fails))? {
+            let need =
+                self.conclude((Likelihood::Rare, 0), "a particular timing", &at(fails), Some(at(passes)))?;
+            return Ok(need.because(format!("It fails on {}, but not on every slower one.", slower(fails))));
+        }
+        let rank = match fails {
+            _ if is_excessive => (Likelihood::Unlikely, fails),
+            ..=LOADED_SLOWNESS_MAX => (Likelihood::Common, 10 * fails),
+            _ => (Likelihood::Rare, fails),
+        };
+        let need = self.conclude(rank, slower(fails), &at(fails), Some(at(passes)))?;
+        Ok(if need.passing.is_some() {
+            need.because(format!("It passes on {}.", slower(passes)))
+        } else {
+            need
+        })
+    }
+}
+
+pub(super) fn with(case: &Case, source: Source, value: u64) -> Case {
+    Case { machine: case.machine.with(source, value), ..case.clone() }
+}
+
+fn slower(factor: u64) -> String {
+    match factor {
+        0 => "a machine whose work takes no time".to_owned(),
+        1 => "a machine of ordinary speed".to_owned(),
+        _ => format!("a machine {factor} times slower"),
+    }
+}
+
+/// As when a few other programs share each CPU.
+const LOADED_SLOWNESS_MAX: u64 = 4;
+/// As on a busy server for CI.
+const ORDINARY_SLOWNESS_MAX: u64 = 10;
+const SLOW_PASSES_MIN: usize = 3;
+const CHANCE: &str = "certain random numbers or turns of its threads";
+const ADDRESSES: &str = "objects at other addresses";
+const LISTENERS: &str = "another choice among the listeners with SO_REUSEPORT";
+const RELEASED_PORT: &str = "a free port that has just been released";
+const REUSED_ID: &str = "a process that gets the id of one that has just ended";

@@ -26,8 +26,8 @@ pub enum IncidentKind {
     /// A thread has computed for milliseconds without a system call. Only the real clock shows that, so it
     /// must not decide a verdict.
     Computation,
-    /// A folder has been listed in a [seeded order](crate::Variation::listings). The text has its path and its
-    /// first names.
+    /// A folder with several entries has been listed. The text has its path and its first names, unless
+    /// several have been merged.
     Listing(String),
 }
 
@@ -43,6 +43,9 @@ impl Incident {
     /// Covers a later incident too.
     pub fn absorb(&mut self, later: &Self) {
         self.during_ns = *self.during_ns.start()..=*later.during_ns.end().max(self.during_ns.end());
+        if let IncidentKind::Listing(text) = &mut self.kind {
+            text.clear();
+        }
         self.thread.take_if(|thread| Some(&*thread) != later.thread.as_ref());
     }
 }

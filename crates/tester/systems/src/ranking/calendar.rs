@@ -1,7 +1,9 @@
 //! What a failure needs of the calendar: a day, some hours, or the end of a second.
 
 use jiff::Timestamp;
+use jiff::civil::DateTime;
 use ovid_agent::text::listed;
+use ovid_cluster::micros;
 use ovid_search::{Answer, Case, Day, Source, TimeOfDay};
 use ovid_suites::totals::Likelihood;
 
@@ -31,25 +33,28 @@ impl Inquiry<'_, '_> {
         let on = |day, us| with(case, Source::Time, TimeOfDay::On(day, us).value());
         let (day, us) = match TimeOfDay::of(case.machine.value(Source::Time)) {
             TimeOfDay::On(day, us) => (day, us),
-            TimeOfDay::Morning => (Day::Today, self.start_of(case).1),
+            TimeOfDay::Morning => {
+                let start = self.start(case);
+                (Day::Today, micros(start.duration_since(start.start_of_day()).unsigned_abs()))
+            }
         };
         let noon = Some(self.without(Source::Time, case));
         if !self.fails(&on(Day::Today, us))? {
-            let date = self.start_of(case).0;
+            let date = self.start_of(case);
             return if self.fails(&on(Day::NextYear, us))? {
-                let later = self.start_of(&on(Day::NextYear, us)).0;
+                let later = self.start_of(&on(Day::NextYear, us));
                 let need =
                     self.conclude((Likelihood::Unlikely, 0), format!("a later date: {date}"), case, noon)?;
                 Ok(need.because(format!("It also fails on {later}, so something expires.")))
             } else {
-                let what = format!("{}: {date} at {}", day.description(), clock(us));
+                let what = format!("{}: {date}", day.description());
                 self.conclude((Likelihood::Rare, 0), what, case, Some(on(Day::Today, us)))
             };
         }
         let fraction = on(Day::Today, TimeOfDay::NOON_US + us % SECOND_US);
         if self.fails(&fraction)? {
             let what = "a start at a certain fraction of a second";
-            return self.conclude((Likelihood::Common, 5), what, &fraction, noon);
+            return self.conclude((Likelihood::Common, 9), what, &fraction, noon);
         }
         self.of_hours(&on(Day::Today, us), us)
     }
@@ -91,16 +96,18 @@ impl Inquiry<'_, '_> {
         self.conclude(rank, what, case, Some(noon))
     }
 
-    /// The local date on which the calendar of a case starts, and the microseconds since its midnight.
-    fn start_of(&self, case: &Case) -> (String, u64) {
+    /// Such as "Sunday 2030-06-02 at 23:30:00".
+    pub(super) fn start_of(&self, case: &Case) -> String {
+        self.start(case).strftime("%A %F at %T").to_string()
+    }
+
+    /// The local time at which the calendar of a case starts.
+    fn start(&self, case: &Case) -> DateTime {
         let system = self.trials.session.subject;
         let (date_ns, zone) = (system.layout.epoch_ns, machines::zone(system));
         let epoch_ns =
             TimeOfDay::of(case.machine.value(Source::Time)).epoch_ns(date_ns, &zone).unwrap_or(date_ns);
-        let start = zone
-            .to_datetime(Timestamp::from_nanosecond(epoch_ns.into()).expect("it is before the year 9999"));
-        let since_midnight = start.duration_since(start.start_of_day()).unsigned_abs();
-        (start.strftime("%A %F").to_string(), ovid_cluster::micros(since_midnight))
+        zone.to_datetime(Timestamp::from_nanosecond(epoch_ns.into()).expect("it is before the year 9999"))
     }
 }
 

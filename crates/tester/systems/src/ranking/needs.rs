@@ -166,19 +166,64 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         with(case, source, self.base.value(source))
     }
 
+    /// The plain machine is only one of many, so a source may still decide.
     fn of_plain_machine(&mut self, plain: &Case) -> Result<Need, Stop> {
+        if let Some((source, passing)) = self.cure(plain)? {
+            return self.of_accident(source, plain, passing);
+        }
         let is_slow = |machine: &Machine| machine.value(Source::Speed) > 0;
         let Tally { failed, passed } = self.tally;
-        if passed.len() >= SLOW_PASSES_MIN
-            && passed.iter().all(is_slow)
-            && !failed.iter().any(|it| is_slow(&it.1))
-        {
-            let need = self.conclude((Likelihood::Unlikely, 0), "work that takes no time", plain, None)?;
-            return Ok(need.because("It has passed in every seed whose machine takes time to work."));
-        }
-        let what = if passed.is_empty() { "nothing unusual" } else { CHANCE };
-        let need = self.conclude((Likelihood::Common, 0), what, plain, None)?;
+        let slow_failures = failed.iter().filter(|(_, machine)| is_slow(machine)).count();
+        let needs_haste = failed.len() - slow_failures >= SEEDS_MIN && passed.iter().all(is_slow);
+        let (likelihood, what) = match passed.len() {
+            0 => (Likelihood::Common, "nothing unusual"),
+            SEEDS_MIN.. if needs_haste && slow_failures == 0 => (Likelihood::Unlikely, INSTANT),
+            _ if needs_haste => (Likelihood::Common, "a fast machine, or computations that take no time"),
+            _ => (Likelihood::Common, CHANCE),
+        };
+        let need = self.conclude((likelihood, 0), what, plain, None)?;
         Ok(need.because("It also fails on the plain machine, and if no thread is held."))
+    }
+
+    /// A source that makes the test pass with its value from a seed that has passed. Those that change the
+    /// timing are left out, since they would cure a race too.
+    fn cure(&mut self, plain: &Case) -> Result<Option<(Source, Case)>, Stop> {
+        for machine in self.tally.passed.iter().filter(|&&it| it != Machine::first()).take(CURES_MAX) {
+            let mut sources = self.deviations(*machine);
+            sources.retain(|source| ACCIDENTS.contains(source));
+            let all = sources.iter().fold(plain.clone(), |case, &it| with(&case, it, machine.value(it)));
+            if self.answer(&all)? != Answer::Passes {
+                continue;
+            }
+            for source in sources {
+                let single = with(plain, source, machine.value(source));
+                if self.answer(&single)? == Answer::Passes {
+                    return Ok(Some((source, single)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// For one of the [`ACCIDENTS`], none of whose values is more usual than another.
+    fn of_accident(&mut self, source: Source, failing: &Case, passing: Case) -> Result<Need, Stop> {
+        let what = match source {
+            Source::Listings => {
+                let trial = self.trials.earlier(failing).expect("it has failed");
+                match trial.failure(self.test).map_or(&[][..], |it| &it.listings) {
+                    [] => "a certain order of a folder's entries".to_owned(),
+                    [only] => format!("a certain order of a listing: {only}"),
+                    [.., last] => {
+                        format!("a certain order of one of its listings, the last of which is {last}")
+                    }
+                }
+            }
+            Source::Addresses => "objects at certain addresses".to_owned(),
+            Source::Listeners => "a certain choice among the listeners with SO_REUSEPORT".to_owned(),
+            Source::Ports => "certain ports".to_owned(),
+            _ => format!("a certain time: fails at noon, passes on {}", self.start_of(&passing)),
+        };
+        self.conclude((Likelihood::Common, source as u64), what, failing, Some(passing))
     }
 
     fn of_holds(&mut self, whole: Case) -> Result<Need, Stop> {
@@ -189,40 +234,20 @@ impl<'a, 'b> Inquiry<'a, 'b> {
     }
 
     fn of_source(&mut self, source: Source, case: &Case) -> Result<Need, Stop> {
-        let without = Some(self.without(source, case));
+        let without = self.without(source, case);
         match source {
             Source::Order => self.of_order(case),
             Source::Speed => self.of_speed(case),
             Source::Time => self.of_time(case),
             Source::Seconds => self.of_seconds(case),
-            Source::Listings => {
-                let trial = self.trials.earlier(case).expect("it has failed");
-                let listings = trial.failure(self.test).map_or(&[][..], |it| &it.listings);
-                let what = match listings {
-                    [] => "another order of a folder's entries".to_owned(),
-                    [only] => format!("a listing in another order: {only}"),
-                    [.., last] => {
-                        format!("a listing in another order; the last of its {}: {last}", listings.len())
-                    }
-                };
-                self.conclude((Likelihood::Common, 1), what, case, without)
+            Source::Listings | Source::Addresses | Source::Listeners => {
+                self.of_accident(source, case, without)
             }
-            Source::Addresses => self.conclude((Likelihood::Common, 2), ADDRESSES, case, without),
-            Source::Listeners => self.conclude((Likelihood::Common, 3), LISTENERS, case, without),
-            Source::Ports => {
-                let random = with(case, source, 1);
-                if self.fails(&random)? {
-                    self.conclude(
-                        (Likelihood::Common, 4),
-                        "ports that are chosen at random",
-                        &random,
-                        without,
-                    )
-                } else {
-                    self.conclude((Likelihood::Rare, 0), RELEASED_PORT, case, without)
-                }
-            }
-            Source::Pids => self.conclude((Likelihood::Unlikely, 0), REUSED_ID, case, without),
+            Source::Ports => match with(case, source, RANDOM_PORTS) {
+                random if self.fails(&random)? => self.of_accident(source, &random, without),
+                _ => self.conclude((Likelihood::Rare, 0), RELEASED_PORT, case, Some(without)),
+            },
+            Source::Pids => self.conclude((Likelihood::Unlikely, 0), REUSED_ID, case, Some(without)),
         }
     }
 
@@ -269,7 +294,7 @@ pub(super) fn with(case: &Case, source: Source, value: u64) -> Case {
 
 fn slower(factor: u64) -> String {
     match factor {
-        0 => "a machine whose work takes no time".to_owned(),
+        0 => INSTANT.to_owned(),
         1 => "a machine of ordinary speed".to_owned(),
         _ => format!("a machine {factor} times slower"),
     }
@@ -279,9 +304,14 @@ fn slower(factor: u64) -> String {
 const LOADED_SLOWNESS_MAX: u64 = 4;
 /// As on a busy server for CI.
 const ORDINARY_SLOWNESS_MAX: u64 = 10;
-const SLOW_PASSES_MIN: usize = 3;
+/// Fewer can agree by chance.
+const SEEDS_MIN: usize = 3;
+const INSTANT: &str = "a machine whose work takes no time";
 const CHANCE: &str = "certain random numbers or turns of its threads";
-const ADDRESSES: &str = "objects at other addresses";
-const LISTENERS: &str = "another choice among the listeners with SO_REUSEPORT";
+const ACCIDENTS: [Source; 5] =
+    [Source::Listings, Source::Addresses, Source::Listeners, Source::Ports, Source::Time];
+const CURES_MAX: usize = 3;
+/// The value `random` of the source.
+const RANDOM_PORTS: u64 = 1;
 const RELEASED_PORT: &str = "a free port that has just been released";
 const REUSED_ID: &str = "a process that gets the id of one that has just ended";

@@ -117,7 +117,7 @@ impl Tester<'_> {
                 IncidentKind::Call(it) if is_own => DifferenceKind::Refused(text(&it)),
                 IncidentKind::Call(it) => DifferenceKind::RefusedElsewhere(text(&it)),
                 IncidentKind::Computation if is_own => DifferenceKind::Computation,
-                IncidentKind::Listing(text) if is_own => DifferenceKind::Listing(text),
+                IncidentKind::Listing(text) if is_own && !text.is_empty() => DifferenceKind::Listing(text),
                 _ => return None,
             };
             Some(Difference { kind, during, thread })

@@ -42,7 +42,7 @@ impl Syscall<'_> {
         let position = (&*file.file).stream_position()?;
         let (bytes, next) = if let Some(inode) = inode {
             let order = Order::of(self.kernel.program.variation.listings);
-            if position == 0 && self.kernel.program.variation.listings != 0 {
+            if position == 0 && self.kernel.program.reports_missing_calls {
                 self.note_listing(inode, &folder.shown, order)?;
             }
             let mut table = self.kernel.storage.files.table();

@@ -37,6 +37,8 @@ pub enum StackScope {
     All,
     /// The frames of the first blocked threads.
     Deadlock,
+    /// Like [`Self::All`], but sure to show where this held thread stands. In Go, its goroutine comes first.
+    Held(i32),
 }
 
 /// What runtimes have printed about their stacks.

@@ -42,6 +42,7 @@ mod file_attributes;
 mod files;
 mod focus;
 mod hash;
+mod hold_point;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
     path = "host/absent.rs"
@@ -93,6 +94,7 @@ pub use self::files::root::{Discard, MountSource, Root, RootMount, Share};
 pub use self::files::{Files, Image};
 pub use self::focus::{Focus, SourceLine};
 pub use self::hash::FixedHasher;
+pub use self::hold_point::{HoldPoint, Sighting};
 pub use self::host::supervise;
 pub use self::incident::{Incident, IncidentKind};
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
@@ -216,12 +218,30 @@ pub struct Preemption {
     pub focus: Option<Focus>,
     /// It applies to the processes that have not had these or other settings before.
     pub strategy: Strategy,
+    /// One more hold, after number `count_max`.
+    pub point: Option<HoldPoint>,
+    /// Whether a step ends at the last hold, with [`Step::shown_threads`]. That changes the rest of the run.
+    pub takes_stacks: bool,
+    /// Whether the program is a plain suite: it is alone in its run, and its tests are short.
+    pub is_for_suite: bool,
+    /// Whether a few holds are much longer than `longest`.
+    pub has_stalls: bool,
 }
 
 impl Preemption {
     /// Settings with these fields, and the seed's strategy.
     pub fn new(seed: u64, longest: Duration, count_max: u64) -> Self {
-        Self { seed, longest, count_max, focus: None, strategy: Strategy::of_seed(seed) }
+        Self {
+            seed,
+            longest,
+            count_max,
+            focus: None,
+            strategy: Strategy::of_seed(seed),
+            point: None,
+            takes_stacks: false,
+            is_for_suite: false,
+            has_stalls: false,
+        }
     }
 }
 
@@ -237,8 +257,12 @@ pub struct Hold {
     pub place: String,
     /// Whether that is in neither the language's libraries nor a package of Python.
     pub is_users_code: bool,
+    /// The same in every run for the same instruction. A hold at an unlock has none.
+    pub site: Option<u64>,
     /// The thread's name, if it has one of its own.
     pub thread: Option<String>,
+    /// The id that the program sees.
+    pub thread_id: i32,
     /// Which thread was held where, and what ran meanwhile.
     pub text: String,
 }
@@ -393,6 +417,10 @@ pub struct Step {
     pub holds: Vec<Hold>,
     /// The number of the latest hold that has begun.
     pub hold_count: u64,
+    /// The new part of the trail of a [`HoldPoint`].
+    pub sightings: Vec<Sighting>,
+    /// With [`Preemption::takes_stacks`], the ids of the held thread and of the first rival that has to wait.
+    pub shown_threads: Vec<i32>,
     /// See [`Program::reports_missing_calls`].
     pub incidents: Vec<Incident>,
     /// The id of a test binary of Go that is about to exit with status 0.

@@ -68,14 +68,18 @@ impl Observers {
     /// Adds what has been observed to the result of a step.
     pub(super) fn report(&mut self, step: Step) -> Step {
         self.startup.end_step();
-        let (holds, hold_count) = self.holds.end_step();
         let calls = self.call_log.as_mut().map(|log| log.take_lines(step.now_ns)).unwrap_or_default();
-        Step { holds, hold_count, calls, ..step }
+        Step { calls, ..self.holds.end_step(step) }
     }
 
     /// When the next thread is due.
     pub(super) fn next_due(&self, threads: ThreadTable<'_>) -> u64 {
         if self.debuggers.is_steady() { self.debuggers.next_due(threads) } else { threads.shared.next_due() }
+    }
+
+    /// Whether the step must end before the next turn.
+    pub(super) fn need_end_of_step(&self) -> bool {
+        self.holds.shows_threads()
     }
 
     /// Whether the guest must leave each choice of a thread to the stepper.
@@ -89,6 +93,7 @@ impl Observers {
             || self.startup.is_recording()
             || self.debugging.is_tapped()
             || self.holds.may_hold_at_unlock(threads)
+            || self.holds.is_at_point()
             || self.debuggers.is_steady()
     }
 

@@ -51,7 +51,7 @@ impl Reader<'_> {
             stack.is_blocked = program.waits_endlessly(slot);
             if matches!(runtime, Runtime::Native | Runtime::Node) {
                 stack.is_blocked &= program.kernel.shared.slot(slot).futex.get().value == CONTENDED_MUTEX;
-                if stack.is_blocked || budget.scope == StackScope::All {
+                if stack.is_blocked || budget.scope != StackScope::Deadlock {
                     is_cut |= budget.is_spent();
                     if !is_cut {
                         let addresses = unwinding::addresses(
@@ -75,7 +75,9 @@ impl Reader<'_> {
 impl Budget {
     fn new(scope: StackScope) -> Self {
         match scope {
-            StackScope::All => Self { scope, threads: 4096, frames: 50_000, bytes: 16 << 20 },
+            StackScope::All | StackScope::Held(_) => {
+                Self { scope, threads: 4096, frames: 50_000, bytes: 16 << 20 }
+            }
             StackScope::Deadlock => Self { scope, threads: 64, frames: 4096, bytes: 1 << 20 },
         }
     }

@@ -18,6 +18,7 @@ use crate::linux::races::places::{Probes, Subject};
 use crate::linux::races::preemption::{Verdict, must_keep_places};
 use crate::linux::races::visits::Request;
 use crate::linux::scheduler::spinning::Pursuit;
+use crate::linux::syscalls;
 use crate::{Error, Step};
 
 /// Steps and turns.
@@ -28,8 +29,9 @@ impl Stepper {
     }
 
     pub(crate) fn on_step_begins(&mut self) {
+        let end_ns = self.kernel.progress.step_end_ns;
         let (observers, threads) = self.kernel.observed();
-        let (processes, provocation) = observers.holds.begin_step(threads);
+        let (processes, provocation) = observers.holds.begin_step(threads, end_ns);
         for process in processes {
             update_breakpoints(self, process);
             if let Some(provocation) = provocation {
@@ -170,7 +172,7 @@ impl Stepper {
         })
     }
 
-    /// Answers a call that is addressed to an observer, or skips the start of a program.
+    /// Answers a call that is addressed to an observer, or skips the start of a program, or holds the thread.
     pub(crate) fn on_call_admitted(&mut self, call: &Call) -> Option<Result<Action, Errno>> {
         let observers = &self.kernel.observers;
         if observers.startup.is_concerned(&self.kernel, call) && !observers.need_whole_run() {
@@ -181,7 +183,10 @@ impl Stepper {
                 return Some(Ok(action));
             }
         }
-        debuggers::is_request(call).then(|| answer_debugger(self, call))
+        if debuggers::is_request(call) {
+            return Some(answer_debugger(self, call));
+        }
+        holds_before(self, call).then_some(Ok(Action::Yield))
     }
 
     /// The stepper has the call's result. Returns whether the turn ends before the thread gets it.
@@ -240,6 +245,19 @@ impl Stepper {
             self.kernel.fail(error);
         }
     }
+}
+
+fn holds_before(stepper: &mut Stepper, call: &Call) -> bool {
+    let Kernel { observers, shared, tasks, current, descriptors, .. } = &mut stepper.kernel;
+    if !observers.holds.may_hold_before(ThreadTable { shared, tasks, current: *current }, descriptors, call)
+        || !observers.holds.is_at_point() && syscalls::is_unobservable(&mut stepper.kernel, call)
+    {
+        return false;
+    }
+    stepper.kernel.progress.is_kernel_due = false;
+    stepper.kernel.update_waits();
+    let (observers, threads) = stepper.kernel.observed();
+    observers.holds.holds_before(threads, call)
 }
 
 /// Arms the preemption breakpoints of a process that are due. None of its threads may be running.

@@ -4,7 +4,7 @@
 //! interpreter's own code says nothing about the program's, so its [`dispatch`] counts bytecodes instead, and
 //! [`python`] or [`hotspot`] says where they are from. Either way a place traps once, and is armed again
 //! later. The more often it is visited, the longer that takes, so rare paths get most of the holds. Only the
-//! places of a [`watch`] trap at every visit.
+//! places of a [`watch`] trap at every visit, and all places while they are [`traced`].
 //!
 //! [`coverage`] reads the same programs, to find the lines that run.
 //!
@@ -23,6 +23,7 @@ mod runtime;
 mod sources;
 mod symbols;
 mod text;
+mod traced;
 mod watch;
 mod zones;
 
@@ -37,6 +38,7 @@ use self::dispatch::{Counters, Interpreter, Stubs};
 use self::runtime::Runtime;
 pub(crate) use self::runtime::polling_functions;
 use self::text::Change;
+use self::traced::Traced;
 use self::watch::Watch;
 use super::visits::{Interest, Provocation, Request, Trap};
 use crate::host::tracee::Tracee;
@@ -50,6 +52,7 @@ use crate::{Focus, Notice};
 pub(super) struct Places {
     kind: Kind,
     watch: Watch,
+    traced: Option<Traced>,
     /// How often they have been armed.
     ticks: u64,
     /// How many places may be armed, in thousandths.
@@ -87,7 +90,7 @@ impl Places {
         let runtime = Runtime::of(tracee, view, executable);
         let watch = Watch::new(interest(runtime.is_go()));
         let kind = Kind::of(runtime, Stop { tracee, tick: 0, random }, &watch, focus);
-        Self { kind, watch, ticks: 0, credit: CREDIT_MAX }
+        Self { kind, watch, traced: None, ticks: 0, credit: CREDIT_MAX }
     }
 
     /// Arms the places that are due. No thread of the process may be running.
@@ -156,6 +159,20 @@ impl Places {
         }
     }
 
+    /// Makes all places trap anew, or none. Places that do not exist yet are not traced.
+    pub(crate) fn set_traced(&mut self, tracee: Tracee, are_traced: bool) {
+        match &mut self.kind {
+            Kind::Compiled(files) => files.iter().for_each(|it| it.set_traced(tracee, are_traced)),
+            Kind::Interpreted(counters) => counters.set_traced(tracee, are_traced),
+            _ => return,
+        }
+        self.traced = are_traced.then(Traced::default);
+    }
+
+    pub(crate) fn are_traced(&self) -> bool {
+        self.traced.is_some()
+    }
+
     pub(crate) fn note_thread(&mut self) {
         self.watch.note_thread();
     }
@@ -220,10 +237,15 @@ impl Places {
         match &mut self.kind {
             Kind::Compiled(files) => {
                 let stop = Stop { tracee, tick: self.ticks, random };
-                let mut traps = files.iter_mut().map(|it| it.visit(stop, &mut self.watch, registers));
+                let mut traps = files.iter_mut().map(|it| match &mut self.traced {
+                    Some(traced) => it.visit_traced(tracee, traced, registers),
+                    None => it.visit(stop, &mut self.watch, registers),
+                });
                 traps.find(|it| !matches!(it, Trap::Other)).unwrap_or(Trap::Other)
             }
-            Kind::Interpreted(counters) => counters.visit(tracee, &mut self.watch, registers, random),
+            Kind::Interpreted(counters) => {
+                counters.visit(tracee, &mut self.watch, self.traced.as_mut(), registers, random)
+            }
             _ => Trap::Other,
         }
     }

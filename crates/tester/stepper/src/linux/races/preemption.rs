@@ -6,18 +6,24 @@
 //! follows the [`pace`] of the host's traffic.
 //!
 //! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may
-//! become an *ambush*: it waits until a rival traps, and then runs while that rival is held. In turn, the
+//! become an [`ambush`]: it waits until a rival traps, and then runs while that rival is held. In turn, the
 //! caller can [await](awaited) a hold, and time its next request or fault by it. When several threads
 //! get work in one step, they [`leapfrog`].
+//!
+//! Plain [`suites`] have further rules. After the last of these holds, the caller can place one of its own on
+//! a [`trail`].
 //!
 //! **Invariants.**
 //! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
 //!   with the interpreter's lock (the GIL), and gives that up only where the interpreter chooses to.
 //! - Places change only at moments that do not depend on the guest or on the real clock.
-//! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold.
+//! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold. Only
+//!   suites get more.
 
+mod ambush;
 mod arming;
 mod awaited;
+mod calls;
 mod delays;
 mod description;
 mod focus;
@@ -26,7 +32,9 @@ mod leapfrog;
 mod pace;
 mod priorities;
 mod strategies;
+mod suites;
 mod tally;
+mod trail;
 mod unlock;
 
 use std::ops::Range;
@@ -36,12 +44,15 @@ use ovid_sorted::SortedMap;
 
 pub(crate) use self::arming::must_keep_places;
 use self::awaited::Awaited;
+use self::calls::Calls;
 use self::delays::Situation;
 use self::description::OTHERS_MAX;
 use self::gil::{Handover, gil_waiter};
 use self::pace::Pace;
 use self::priorities::Priorities;
+use self::suites::Suite;
 use self::tally::Tally;
+use self::trail::Trail;
 use self::unlock::Contended;
 use super::places::Places;
 use super::visits::{Provocation, Trap, Visit};
@@ -52,7 +63,7 @@ use crate::linux::kernel::descriptors::Descriptors;
 use crate::linux::kernel::threads::ThreadTable;
 use crate::shared::Phase;
 use crate::shared::random::Random;
-use crate::{Hold, Preemption};
+use crate::{Hold, Preemption, Step};
 
 #[derive(Clone)]
 pub(crate) struct Holds {
@@ -69,6 +80,9 @@ pub(crate) struct Holds {
     pace: Pace,
     tally: Tally,
     priorities: Priorities,
+    suite: Suite,
+    calls: Calls,
+    trail: Trail,
     /// When the threads at the barriers continue.
     barriers_end_ns: u64,
     /// When the host will have earned back the time of its holds.
@@ -96,6 +110,12 @@ pub(crate) enum Verdict {
     Held,
     /// It depends on when the rivals can run. Update the waits, and call [`Holds::weigh_rivals`].
     Open(Visit),
+}
+
+impl Verdict {
+    fn of(is_held: bool) -> Self {
+        if is_held { Self::Held } else { Self::Continues }
+    }
 }
 
 #[derive(Clone)]
@@ -132,6 +152,9 @@ impl Holds {
             pace: Pace::default(),
             tally: Tally::default(),
             priorities: Priorities::new(seed),
+            suite: Suite::default(),
+            calls: Calls::default(),
+            trail: Trail::default(),
             barriers_end_ns: 0,
             repaid_ns: 0,
             connection_events: 0,
@@ -155,9 +178,15 @@ impl Holds {
         self.held.values().any(|held| held.gil.is_some())
     }
 
-    /// The holds that have ended since the last call, and the number of the latest hold.
-    pub(crate) fn end_step(&mut self) -> (Vec<Hold>, u64) {
-        (std::mem::take(&mut self.ended), self.count)
+    /// Adds what has happened since the last call.
+    pub(crate) fn end_step(&mut self, step: Step) -> Step {
+        Step {
+            holds: std::mem::take(&mut self.ended),
+            hold_count: self.count,
+            sightings: std::mem::take(&mut self.trail.sightings),
+            shown_threads: std::mem::take(&mut self.trail.shown),
+            ..step
+        }
     }
 
     pub(crate) fn unreported(&self, threads: ThreadTable<'_>) -> Vec<Hold> {
@@ -208,6 +237,8 @@ impl Holds {
             return false;
         }
         let (tracee, was_held) = (threads[slot].tracee, self.is_held(slot));
+        let is_at_call = self.held.get(&slot).is_some_and(|held| held.visit.is_call);
+        self.calls.released = is_at_call.then_some(slot);
         self.end_hold(threads, slot);
         match self.places.get_mut(&threads[slot].process) {
             Some(places) if was_held => places.release(tracee, next),
@@ -239,6 +270,7 @@ impl Holds {
         let verdict = match places.visit(tracee, &mut registers, &self.random) {
             Trap::Other => return None,
             Trap::Passed => Verdict::Continues,
+            Trap::Place(visit) if self.is_tracing() => Verdict::of(self.follow_trail(threads, visit)),
             Trap::Place(visit) => self.consider_hold(threads, visit),
         };
         Some((registers, verdict))
@@ -254,9 +286,14 @@ impl Holds {
         else {
             return false;
         };
-        let is_busy = now_ns < self.busy_until_ns;
+        if self.stalls(threads, &visit) {
+            return true;
+        }
+        let (is_busy, has_waiter) =
+            (now_ns < self.busy_until_ns, gil_waiter(threads, slot, &visit).is_some());
         if let Some(duration_ns) = self.ambush_ns(now_ns)
             && visit.is_own
+            && self.is_useful(threads, duration_ns)
             // A request rarely meets the work of a timer.
             && (visit.familiarity == 0 || is_busy && timer_ns < now_ns + duration_ns)
             && self.repaid_ns < now_ns + WAIT_NS_MAX
@@ -265,7 +302,7 @@ impl Holds {
             self.begin_ambush(threads, visit, duration_ns);
             return true;
         }
-        let timer_ns = if gil_waiter(threads, slot, &visit).is_some() { 0 } else { timer_ns };
+        let timer_ns = if has_waiter { 0 } else { timer_ns };
         let situation = Situation {
             visit: &visit,
             left_ns: self.left_ns(now_ns, visit.is_rare()),
@@ -273,9 +310,9 @@ impl Holds {
             is_busy,
             is_any_held: !self.held.is_empty(),
         };
-        let Some(duration_ns) = situation.choose_delay(&self.random) else { return false };
-        self.begin_hold(threads, visit, duration_ns);
-        true
+        let duration_ns = situation.choose_delay(&self.random);
+        let duration_ns = duration_ns.filter(|&it| has_waiter || self.is_useful(threads, it));
+        duration_ns.map(|it| self.begin_hold(threads, visit, it)).is_some()
     }
 
     /// Decides whether the running thread is held before its call returns. The guest answers none of the
@@ -302,6 +339,7 @@ impl Holds {
         let report = held.describe(threads, slot);
         log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
         self.ended.push(report);
+        self.note_release_in_trail(threads, slot);
         if held.kind == Kind::Leap {
             self.review_leap(threads, slot, &held);
         }
@@ -324,49 +362,12 @@ impl Holds {
     fn left_ns(&self, now_ns: u64, is_rare: bool) -> u64 {
         let longest_ns = self.longest_ns().unwrap_or(0);
         let left_ns = (2 * longest_ns).saturating_sub(self.repaid_ns.saturating_sub(now_ns) / TIME_SHARE);
-        if is_rare { left_ns / 2 } else { left_ns.saturating_sub(longest_ns) }
+        let left_ns = if is_rare { left_ns / 2 } else { left_ns.saturating_sub(longest_ns) };
+        left_ns.max(self.granted_ns(is_rare).min(longest_ns))
     }
 
     fn may_meet_request(&self, now_ns: u64) -> bool {
         self.is_awaited() || now_ns < self.busy_until_ns
-    }
-
-    /// How long an ambush may wait.
-    fn ambush_ns(&self, now_ns: u64) -> Option<u64> {
-        let duration_ns = self.left_ns(now_ns, true).min(WAIT_NS_MAX);
-        (duration_ns >= LONG_NS.start && self.held.is_empty()).then_some(duration_ns)
-    }
-
-    fn ambushes_after(
-        &mut self,
-        threads: ThreadTable<'_>,
-        descriptors: &Descriptors,
-        call: &Call,
-        result: i64,
-    ) -> bool {
-        let is_end = result == 0 || result == -i64::from(libc::ECONNRESET);
-        let place = match call.number() {
-            libc::SYS_accept | libc::SYS_accept4 if result >= 0 => "a new connection",
-            libc::SYS_connect | libc::SYS_getpeername if result == 0 => "a new connection",
-            libc::SYS_read | libc::SYS_recvfrom | libc::SYS_recvmsg if is_end => "the end of a connection",
-            _ => return false,
-        };
-        if !self.has_places(threads.running().process)
-            || self.focus().is_some_and(|it| it.is_exclusive && !it.covers(place))
-            || descriptors.socket(call.process, call.arguments()[0] as i32).is_none()
-        {
-            return false;
-        }
-        self.connection_events += 1;
-        self.pace.note_news();
-        let familiarity = self.connection_events / 32;
-        let duration_ns = self.ambush_ns(threads.now_ns()).filter(|_| !self.is_awaited());
-        let Some(duration_ns) = duration_ns.filter(|_| self.random.below(4 + 4 * familiarity) < 3) else {
-            return false;
-        };
-        let visit = Visit { place: place.to_owned(), is_own: true, familiarity, ..Visit::default() };
-        self.begin_ambush(threads, visit, duration_ns);
-        true
     }
 
     /// Decides whether the running thread is held at a place.
@@ -409,20 +410,7 @@ impl Holds {
             _ if self.is_strategy_busy(threads) => false,
             _ => return Verdict::Open(visit),
         };
-        if is_held { Verdict::Held } else { Verdict::Continues }
-    }
-
-    /// Decides whether the thread in the slot `ambush` takes the running thread's place.
-    fn consider_strike(&mut self, threads: ThreadTable<'_>, ambush: usize, visit: Visit) -> bool {
-        let now_ns = threads.now_ns();
-        let is_handing_over = self.held.iter().any(|(&other, it)| other != ambush && it.gil.is_some());
-        let strikes = visit.is_own && !is_handing_over && self.random.one_in(3);
-        if strikes {
-            // More rivals may be caught meanwhile, unless this one has the GIL.
-            self.shorten_hold(threads, ambush, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
-            self.begin_hold(threads, visit, self.random.spread(LONG_NS).min(self.left_ns(now_ns, true)));
-        }
-        strikes
+        Verdict::of(is_held)
     }
 
     /// Ends the running thread's turn.
@@ -439,6 +427,8 @@ impl Holds {
             self.tally.add(&visit.place);
         }
         self.repaid_ns = self.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
+        self.settle_grant(now_ns);
+        self.note_hold_in_trail(threads);
         // A wait that began before the latest switch leads to no request.
         let timeouts = 1 + u8::from(gil_waiter(threads, slot, &visit).is_some());
         let held = Held {
@@ -451,11 +441,6 @@ impl Holds {
             sightings: SortedMap::new(),
         };
         self.held.entry(slot).or_insert(held)
-    }
-
-    fn begin_ambush(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) {
-        self.begin_hold(threads, visit, duration_ns).kind = Kind::Ambush;
-        self.provoke(threads, threads.running().process, Provocation::Ambush);
     }
 
     /// Lets the thread continue after a delay, and gives back the time that it has not used.

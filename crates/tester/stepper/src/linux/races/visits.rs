@@ -5,9 +5,10 @@
     expect(dead_code, reason = "there are no places")
 )]
 
+use std::hash::{Hash as _, Hasher as _};
 use std::ops::Range;
 
-use crate::{Notice, Strategy};
+use crate::{FixedHasher, Notice, Strategy};
 
 /// What the stepper must do for the places of a process, which cannot run it or reach the user themselves.
 pub(crate) enum Request {
@@ -88,11 +89,20 @@ pub(crate) struct Visit {
     pub(super) gil: Range<u64>,
     /// How often the thread has woken another one since it was at the place.
     pub(crate) wakes: u8,
+    /// Whether the thread is at the entry of a system call instead.
+    pub(super) is_call: bool,
 }
 
 impl Visit {
     /// Whether the place is in the program's own code, and has hardly ever been reached.
     pub(super) fn is_rare(&self) -> bool {
         self.is_own && self.familiarity == 0
+    }
+
+    /// Names the instruction wherever its file is loaded.
+    pub(super) fn site(&self) -> u64 {
+        let mut hasher = FixedHasher::default();
+        (&self.place, self.address % 4096).hash(&mut hasher);
+        hasher.finish()
     }
 }

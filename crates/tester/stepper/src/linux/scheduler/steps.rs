@@ -45,7 +45,7 @@ impl Stepper {
 
     /// Lets one thread run. Returns the result of the step if that is over instead.
     pub(crate) fn continue_step(&mut self) -> Option<Result<Step, Error>> {
-        if self.kernel.is_step_over() {
+        if self.kernel.is_step_over() || self.kernel.observers.need_end_of_step() {
             return Some(self.end_step(false));
         }
         // The guest has already drawn this choice. Drawing again would make the run depend on the guest.

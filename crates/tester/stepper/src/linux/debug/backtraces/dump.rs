@@ -14,6 +14,7 @@ use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
 use crate::linux::kernel::Kernel;
 use crate::linux::kernel::arch::libc;
+use crate::linux::kernel::observer::Observer as _;
 use crate::linux::kernel::signals::{Handler, Info, bit};
 use crate::linux::kernel::threads::State;
 use crate::linux::kernel::trace_error::TraceError;
@@ -85,6 +86,12 @@ impl Dumper<'_> {
     fn freeze(&mut self) {
         self.copy.kernel.shared.chosen.set(usize::MAX);
         for slot in self.copy.kernel.tasks.keys().copied().collect::<Vec<_>>() {
+            if matches!(self.scope, StackScope::Held(_)) && self.copy.kernel.observers.delays(slot) {
+                // Java must have asked for a safepoint before the thread continues.
+                let shared = &self.copy.kernel.shared;
+                shared.slot(slot).due_ns.set(shared.clock.now() + HELD_NS);
+                continue;
+            }
             let registers = self.copy.kernel.saved_registers(slot);
             let task = self.copy.kernel.tasks.get_mut(&slot).expect("it has been listed");
             let thread = self.copy.kernel.shared.slot(slot);
@@ -130,7 +137,8 @@ impl Dumper<'_> {
             // A thread that is about to exit blocks all signals.
             slots.sort_by_key(|&slot| {
                 let thread = self.copy.kernel.shared.slot(slot);
-                (thread.mask.get() == u64::MAX, thread.phase.get() != Phase::READY)
+                let is_other = self.scope != StackScope::Held(self.copy.kernel.tasks[&slot].id);
+                (thread.mask.get() == u64::MAX, is_other, thread.phase.get() != Phase::READY)
             });
         } else if runtime != Runtime::Java {
             write_handler(&modules, self.scope, tracee, area)?;
@@ -220,6 +228,7 @@ const FIRST_COMMAND: u64 = 1 << 62;
 const CODE_BYTES: u64 = 4096;
 const AREA_BYTES: u64 = 2 * CODE_BYTES + SCRIPT.len() as u64;
 const SILENCE_NS_MAX: u64 = 30_000_000;
+const HELD_NS: u64 = 5_000_000;
 const STEPS_MAX: usize = 500;
 const WRITES_MAX: usize = 500_000;
 const DUMP_BYTES_MAX: usize = 16 << 20;

@@ -57,6 +57,12 @@ impl Places {
 
     pub(crate) fn arm_focus(&mut self, _: Tracee, _: &Random) {}
 
+    pub(crate) fn set_traced(&mut self, _: Tracee, _: bool) {}
+
+    pub(crate) fn are_traced(&self) -> bool {
+        false
+    }
+
     pub(crate) fn note_thread(&mut self) {}
 
     pub(crate) fn note_use(&mut self, _: u64, _: bool) {}

@@ -16,6 +16,7 @@ use ovid_sorted::SortedSet;
 use super::executable::Mapped;
 use super::instructions::{Callee, Place};
 use super::text::{Change, Site};
+use super::traced::Traced;
 use super::watch::Watch;
 use super::zones::{Moment, Zones};
 use crate::Focus;
@@ -27,6 +28,8 @@ use crate::shared::random::Random;
 #[derive(Clone)]
 pub(super) struct Breakpoints {
     pub(super) code: Mapped,
+    /// The functions that have had breakpoints from the start.
+    learned: Range<usize>,
     /// For each function, whether it has yet to be discovered.
     unseen: Vec<bool>,
     authored_discoveries: u64,
@@ -54,7 +57,7 @@ impl Breakpoints {
         let unseen = (0..file.function_count()).map(|it| learned.contains(&it)).collect();
         let focused = focus.map(|it| file.places_in(it)).unwrap_or_default();
         let spent = (0..focused.len()).collect();
-        Self { code, unseen, authored_discoveries: 0, other_discoveries: 0, zones, focused, spent }
+        Self { code, learned, unseen, authored_discoveries: 0, other_discoveries: 0, zones, focused, spent }
     }
 
     pub(super) fn arm_focus(&mut self, tracee: Tracee, random: &Random) {
@@ -74,6 +77,25 @@ impl Breakpoints {
         self.zones.provoke(stop.moment(&self.code, watch), provocation);
     }
 
+    pub(super) fn set_traced(&self, tracee: Tracee, are_traced: bool) {
+        let sites: Vec<_> =
+            self.code.file.places_of(self.learned.clone()).map(|it| self.code.site(it)).collect();
+        if are_traced { Change::Arm } else { Change::Disarm }.make_all(tracee, &sites);
+    }
+
+    pub(super) fn visit_traced(
+        &self,
+        tracee: Tracee,
+        traced: &mut Traced,
+        registers: &mut user_regs_struct,
+    ) -> Trap {
+        let Some((place, _)) = self.take_trap(tracee, registers) else { return Trap::Other };
+        traced.lift(tracee, self.code.site(place));
+        let Some(text) = self.describe(tracee, place.address, registers.rbp) else { return Trap::Passed };
+        let update = place.is_divisible.then(|| load_operand(tracee, registers)).flatten();
+        Trap::Place(Visit { place: text, address: registers.rip, is_own: true, update, ..Visit::default() })
+    }
+
     pub(super) fn visit(
         &mut self,
         stop: Stop<'_>,
@@ -81,14 +103,8 @@ impl Breakpoints {
         registers: &mut user_regs_struct,
     ) -> Trap {
         let Stop { tracee, random, .. } = stop;
-        let address = registers.rip.wrapping_sub(1);
-        // Only the memory is asked, because another process that shares it may have set the breakpoint.
-        let found = self.code.place_at(address);
-        let Some((place, offset)) = found.filter(|&(it, _)| Change::Disarm.make(tracee, self.code.site(it)))
-        else {
-            return Trap::Other;
-        };
-        registers.rip = address;
+        let Some((place, offset)) = self.take_trap(tracee, registers) else { return Trap::Other };
+        let address = registers.rip;
         watch.renew(tracee);
         watch.note_visitor(registers.fs_base);
         let function = self.code.file.function_with(offset);
@@ -114,6 +130,16 @@ impl Breakpoints {
         // A container's many instructions stand for one line of the program.
         let is_own = !self.code.file.is_container(place.address) || random.one_in(3);
         Trap::Place(Visit { place: text, address, is_own, update, ..visit })
+    }
+
+    /// If the thread has trapped at a place, removes its breakpoint, and returns it with its offset.
+    fn take_trap(&self, tracee: Tracee, registers: &mut user_regs_struct) -> Option<(Place, u64)> {
+        let address = registers.rip.wrapping_sub(1);
+        // Only the memory is asked, because another process that shares it may have set the breakpoint.
+        let found =
+            self.code.place_at(address).filter(|&(it, _)| Change::Disarm.make(tracee, self.code.site(it)))?;
+        registers.rip = address;
+        Some(found)
     }
 
     /// `reached` is the place of the trap, which has no breakpoint now.

@@ -16,6 +16,7 @@ use ovid_sorted::{SortedMap, SortedSet};
 use self::classes::Classes;
 use super::hotspot::{self, HotSpot};
 use super::python::{self, Python};
+use super::traced::Traced;
 use super::watch::Watch;
 use super::{Table, read_word, redirect};
 use crate::Focus;
@@ -60,7 +61,9 @@ pub(super) struct Counters {
     provoked: SortedSet<u64>,
     /// The JVM's methods that have run.
     methods: SortedSet<u64>,
-    methods_with_places: u64,
+    /// The counters of those that have places.
+    with_places: Vec<Range<u64>>,
+    are_traced: bool,
     classes: Classes,
     known: hotspot::Known,
     sources: python::Sources,
@@ -156,7 +159,8 @@ impl Stubs {
             rare: SortedSet::new(),
             provoked: SortedSet::new(),
             methods: SortedSet::new(),
-            methods_with_places: 0,
+            with_places: Vec::new(),
+            are_traced: false,
             classes: Classes::default(),
             known: hotspot::Known::default(),
             sources: python::Sources::default(),
@@ -190,6 +194,16 @@ impl Counters {
     pub(super) fn arm_focus(&mut self, tracee: Tracee) {
         for (index, value) in std::mem::take(&mut self.spent) {
             let _ = tracee.write(COUNTERS + 2 * index, &value.to_le_bytes());
+        }
+    }
+
+    pub(super) fn set_traced(&mut self, tracee: Tracee, are_traced: bool) {
+        self.are_traced = are_traced;
+        let all = matches!(self.interpreter, Interpreter::Python(_)).then_some(0..PYTHON_COUNTERS);
+        for indexes in all.iter().chain(&self.with_places) {
+            let value = if are_traced { 0 } else { INERT };
+            let bytes = value.to_le_bytes().repeat((indexes.end - indexes.start) as usize);
+            let _ = tracee.write(COUNTERS + 2 * indexes.start, &bytes);
         }
     }
 
@@ -229,6 +243,7 @@ impl Counters {
         &mut self,
         tracee: Tracee,
         watch: &mut Watch,
+        traced: Option<&mut Traced>,
         registers: &mut user_regs_struct,
         random: &Random,
     ) -> Trap {
@@ -256,6 +271,14 @@ impl Counters {
                 None => return Trap::Passed,
             },
         };
+        if let Some(traced) = traced {
+            if traced
+                .repeats(if visit.is_own && visit.address > 0 { visit.address } else { index }, visit.is_own)
+            {
+                let _ = tracee.write(COUNTERS + 2 * index, &[0, 0]);
+            }
+            return Trap::Place(visit);
+        }
         if matches!(self.interpreter, Interpreter::HotSpot(_))
             && let Some(watched) = watch.count_visit(registers.r13)
         {
@@ -303,9 +326,9 @@ impl Counters {
             } else if !has_places && self.classes.silence(jvm, tracee, &method) {
                 return None;
             }
-            self.methods_with_places += u64::from(has_places);
             let first = method.code.start % JAVA_COUNTERS;
             let indexes = first..JAVA_COUNTERS.min(first + (method.code.end - method.code.start));
+            self.with_places.extend(has_places.then(|| indexes.clone()));
             if method.is_own() {
                 watch.note_discovery();
             }
@@ -337,7 +360,7 @@ impl Counters {
 
     fn first_value(&self, index: u64) -> u16 {
         let random = Random::new(self.seed ^ index);
-        if self.focus.is_some() {
+        if self.focus.is_some() || self.are_traced {
             // Only a trap shows which line a counter belongs to.
             0
         } else if random.one_in(self.stride() / 2 + 1) {
@@ -352,7 +375,7 @@ impl Counters {
         match self.interpreter {
             Interpreter::Python(_) => PYTHON_STRIDE,
             // A large application gets about as many traps as a small one.
-            Interpreter::HotSpot(_) => JAVA_STRIDE * (1 + (self.methods_with_places / 300).pow(2)),
+            Interpreter::HotSpot(_) => JAVA_STRIDE * (1 + (self.with_places.len() as u64 / 300).pow(2)),
         }
     }
 }

@@ -13,11 +13,16 @@ use crate::linux::races::places::Places;
 use crate::linux::races::visits::{Provocation, Request};
 
 impl Holds {
-    /// The processes whose places must be armed, and why they must then be provoked.
-    pub(crate) fn begin_step(&mut self, threads: ThreadTable<'_>) -> (Vec<i32>, Option<Provocation>) {
-        let mut due = Vec::new();
+    /// The processes whose places must be armed, and why they must then be provoked. The step cannot last
+    /// beyond `end_ns`.
+    pub(crate) fn begin_step(
+        &mut self,
+        threads: ThreadTable<'_>,
+        end_ns: u64,
+    ) -> (Vec<i32>, Option<Provocation>) {
+        self.begin_step_of_trail(threads, end_ns);
         if self.longest_ns().is_none() {
-            return (due, None);
+            return (if self.is_tracing() { self.due_processes(threads, false) } else { Vec::new() }, None);
         }
         let now_ns = threads.now_ns();
         let has_request =
@@ -30,14 +35,22 @@ impl Holds {
             || collision.is_some()
             || self.is_awaited()
             || self.focus().is_some();
+        let awaited = self.is_awaited().then_some(Provocation::Awaited);
+        (
+            self.due_processes(threads, is_tick),
+            awaited.or(collision).or(has_request.then_some(Provocation::Request)),
+        )
+    }
+
+    fn due_processes(&self, threads: ThreadTable<'_>, is_tick: bool) -> Vec<i32> {
+        let mut due = Vec::new();
         for task in threads.tasks.values().filter(|task| task.id != task.process) {
             let is_new = || self.places.get(&task.process).is_none_or(Places::are_pending);
             if !due.contains(&task.process) && (is_tick || is_new()) {
                 due.push(task.process);
             }
         }
-        let awaited = self.is_awaited().then_some(Provocation::Awaited);
-        (due, awaited.or(collision).or(has_request.then_some(Provocation::Request)))
+        due
     }
 
     pub(crate) fn lacks_places(&self, process: i32) -> bool {
@@ -59,9 +72,10 @@ impl Holds {
 
     /// Call this when a process has started a thread, with which the parent can race at once.
     pub(crate) fn note_thread(&mut self, process: i32) {
+        self.grant_holds_to_thread();
         if let Some(places) = self.places.get_mut(&process) {
             places.note_thread();
-        } else if self.longest_ns().is_some() {
+        } else if self.longest_ns().is_some() || self.is_tracing() {
             self.newly_threaded = Some(process);
         }
     }
@@ -111,6 +125,8 @@ impl Holds {
 
     pub(crate) fn forget_places(&mut self, process: i32) {
         self.places.remove(&process);
+        self.calls.counts.remove(&process);
+        self.forget_stalls(process);
     }
 
     /// By process.

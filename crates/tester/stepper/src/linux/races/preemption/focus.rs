@@ -20,11 +20,13 @@ impl Holds {
         }
     }
 
+    /// Arms the places of the focus, or all of them for a trail.
     pub(crate) fn arm_focus(&mut self, threads: ThreadTable<'_>, process: i32, tracee: Tracee) {
-        if self.is_focus_due(threads)
-            && let Some(places) = self.places.get_mut(&process)
-        {
-            places.arm_focus(tracee, &self.random);
+        let (is_tracing, is_due) = (self.is_tracing(), self.is_focus_due(threads));
+        match self.places.get_mut(&process) {
+            Some(places) if is_tracing && !places.are_traced() => places.set_traced(tracee, true),
+            Some(places) if is_due => places.arm_focus(tracee, &self.random),
+            _ => {}
         }
     }
 
@@ -42,6 +44,9 @@ impl Holds {
         visit: Visit,
         focus: Focus,
     ) -> bool {
+        if self.stalls(threads, &visit) {
+            return true;
+        }
         let random = &self.random;
         if !random.one_in(focus.odds * if self.is_focus_due(threads) { 1 } else { 8 }) {
             return false;

@@ -18,11 +18,16 @@ pub(super) enum Handover {
 impl Holds {
     /// Advances the handover of a GIL before a thread is chosen.
     pub(crate) fn hand_over_gil(&mut self, threads: ThreadTable<'_>) {
-        let Some((&slot, held)) = self.held.iter().find(|(_, held)| held.gil.is_some()) else { return };
+        // A rival that has to wait for the thread at a point keeps the GIL until that hold is over.
+        let with_gil = self.held.iter().filter(|(_, held)| held.gil.is_some());
+        let Some((&slot, held)) = with_gil.min_by_key(|(_, held)| held.number) else { return };
         let now_ns = threads.now_ns();
         let thread = threads.shared.slot(slot);
         let next = match (held.gil, gil_waiter(threads, slot, &held.visit)) {
-            _ if now_ns >= held.during_ns.end => return self.end_hold(threads, slot),
+            _ if now_ns >= held.during_ns.end => {
+                self.end_hold(threads, slot);
+                return self.hand_over_gil(threads);
+            }
             (Some(Handover::Requested), _) => {
                 let has_switched = held.visit.gil.contains(&thread.futex.get().address);
                 if thread.phase.get() == Phase::RETURNING && has_switched {

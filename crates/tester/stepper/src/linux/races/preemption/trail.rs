@@ -1,0 +1,153 @@
+//! Leaves the trail of a [`HoldPoint`], and holds a thread at that point.
+//!
+//! The seed's holds are over by then, so no later choice depends on which places trap, and all of them may.
+//!
+//! **Invariant.** A limit on the rivals' visits changes the order of the threads, but not the hold's length.
+
+use super::{BRIEF_NS, Holds, Kind};
+use crate::linux::kernel::threads::ThreadTable;
+use crate::linux::races::visits::Visit;
+use crate::{HoldPoint, Sighting};
+
+#[derive(Clone, Default)]
+pub(super) struct Trail {
+    stage: Stage,
+    /// The latest time that the current step can reach.
+    step_end_ns: u64,
+    /// How many sightings the stage has had.
+    count: u32,
+    /// What no step has reported yet.
+    pub(super) sightings: Vec<Sighting>,
+    pub(super) shown: Vec<i32>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Early,
+    Seeking,
+    Holding {
+        slot: usize,
+        end_ns: u64,
+    },
+    Over,
+}
+
+impl Holds {
+    pub(super) fn is_tracing(&self) -> bool {
+        matches!(self.trail.stage, Stage::Seeking | Stage::Holding { .. })
+    }
+
+    /// Whether the thread at the point is held now.
+    pub(crate) fn is_at_point(&self) -> bool {
+        matches!(self.trail.stage, Stage::Holding { .. })
+    }
+
+    /// Whether the step must end, so that the caller can take the stacks of the held threads.
+    pub(crate) fn shows_threads(&self) -> bool {
+        !self.trail.shown.is_empty()
+    }
+
+    pub(super) fn begin_step_of_trail(&mut self, threads: ThreadTable<'_>, end_ns: u64) {
+        self.trail.step_end_ns = end_ns;
+        self.begin_trail_if_due(threads);
+        let is_past = |it: HoldPoint| threads.now_ns() > it.from_ns.saturating_add(length_ns(it));
+        if self.is_tracing() && self.point().is_some_and(|it| it.visit == 0 && is_past(it)) {
+            self.enter(threads, Stage::Over);
+        }
+    }
+
+    /// Call this when a hold has begun.
+    pub(super) fn note_hold_in_trail(&mut self, threads: ThreadTable<'_>) {
+        self.begin_trail_if_due(threads);
+        if self.settings.is_some_and(|it| it.takes_stacks && it.point.is_none() && it.count_max == self.count)
+        {
+            self.trail.shown = vec![threads.running().id];
+        }
+    }
+
+    /// Call this when a hold has ended.
+    pub(super) fn note_release_in_trail(&mut self, threads: ThreadTable<'_>, released: usize) {
+        if matches!(self.trail.stage, Stage::Holding { slot, .. } if slot == released) {
+            self.enter(threads, Stage::Over);
+        }
+    }
+
+    /// Returns whether the running thread is held.
+    pub(super) fn follow_trail(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
+        let Some(point) = self.point().filter(|_| visit.is_own && !self.is_held(threads.current)) else {
+            return false;
+        };
+        let (thread_id, at_ns) = (threads.running().id, threads.now_ns());
+        let number = self.trail.count + 1;
+        self.trail.count = number;
+        let (place, site, is_during_hold) = (visit.place.clone(), visit.site(), self.is_at_point());
+        if number <= SIGHTINGS_MAX {
+            self.trail.sightings.push(Sighting { number, is_during_hold, thread_id, at_ns, place, site });
+        }
+        let takes_stacks = self.settings.is_some_and(|it| it.takes_stacks);
+        match self.trail.stage {
+            Stage::Seeking if number == point.visit => {
+                self.hold_at_point(threads, visit, point);
+                if takes_stacks && point.rival_visits.is_none() {
+                    self.trail.shown = vec![thread_id];
+                }
+                true
+            }
+            Stage::Holding { slot, end_ns } if point.rival_visits.is_some_and(|it| number > it) => {
+                // A stale store would be a race of its own.
+                let visit = Visit { update: None, ..visit };
+                self.begin_hold(threads, visit, end_ns.saturating_sub(at_ns) + HEAD_START_NS);
+                if takes_stacks && point.rival_visits == Some(number - 1) {
+                    self.trail.shown = vec![threads[slot].id, thread_id];
+                }
+                true
+            }
+            Stage::Seeking if number >= SIGHTINGS_MAX => {
+                self.enter(threads, Stage::Over);
+                false
+            }
+            _ => false,
+        }
+    }
+
+    fn point(&self) -> Option<HoldPoint> {
+        self.settings.filter(|_| !self.are_suspended)?.point
+    }
+
+    fn begin_trail_if_due(&mut self, threads: ThreadTable<'_>) {
+        if self.trail.stage == Stage::Early
+            && self.point().is_some_and(|it| it.from_ns < self.trail.step_end_ns)
+            && self.settings.is_some_and(|it| it.count_max == self.count)
+        {
+            self.enter(threads, Stage::Seeking);
+        }
+    }
+
+    /// The point stands for a hold of the seed, so it ends the holds that such a one would.
+    fn hold_at_point(&mut self, threads: ThreadTable<'_>, visit: Visit, point: HoldPoint) {
+        let waiting = self.held.iter().filter(|(_, it)| it.kind == Kind::Ambush || it.gil.is_some());
+        for slot in waiting.map(|(&slot, _)| slot).collect::<Vec<_>>() {
+            self.shorten_hold(threads, slot, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
+        }
+        let end_ns = self.begin_hold(threads, visit, length_ns(point)).during_ns.end;
+        self.enter(threads, Stage::Holding { slot: threads.current, end_ns });
+    }
+
+    fn enter(&mut self, threads: ThreadTable<'_>, stage: Stage) {
+        (self.trail.stage, self.trail.count) = (stage, 0);
+        for (&process, places) in &mut self.places {
+            if let Some(slot) = threads.slots_of(process).next() {
+                places.set_traced(threads[slot].tracee, stage != Stage::Over);
+            }
+        }
+    }
+}
+
+fn length_ns(point: HoldPoint) -> u64 {
+    point.length.as_nanos() as u64
+}
+
+const SIGHTINGS_MAX: u32 = 8000;
+/// Enough for the held thread to finish what it has begun.
+const HEAD_START_NS: u64 = 1_000_000;

@@ -481,6 +481,7 @@ impl Engine {
         process.stepper.set_hold_count(self.holds.count);
         let result = process.stepper.step(self.now.as_nanos());
         self.conclude_step(host, result);
+        self.take_held_stacks(host);
     }
 
     fn conclude_step(&mut self, host: u32, result: Result<Step, Error>) {
@@ -514,6 +515,7 @@ impl Engine {
         self.digests[process.number] = step.digest;
         self.holds.count = step.hold_count;
         self.holds.add(host, step.holds);
+        self.holds.extend_trail(step.sightings, step.shown_threads);
         self.incidents.add(host, step.incidents);
         if self.settings.shares_cpu {
             self.now = end;

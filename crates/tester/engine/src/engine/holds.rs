@@ -1,11 +1,12 @@
 //! Numbers the holds of all hosts in one sequence. A run that is limited to its first holds is the same up to
-//! the next one, so bisection finds the hold on which a failure depends.
+//! the next one, so bisection finds the hold on which a failure depends. A
+//! [`HoldPoint`](ovid_stepper::HoldPoint) then replaces that hold by one whose place and length can be varied.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use ovid_stepper::{Hold, Preemption};
+use ovid_stepper::{Frame, Hold, Preemption, Runtime, Sighting, StackScope};
 
 use super::Engine;
 
@@ -21,11 +22,22 @@ pub(super) struct Holds {
     pub(super) count: u64,
     /// The latest that have ended, with their hosts.
     ended: VecDeque<Rc<(u32, Hold)>>,
+    trail: Vec<Sighting>,
+    /// The threads whose stacks are due, and the stacks that have been taken.
+    shown: Vec<i32>,
+    stacks: Vec<Vec<Frame>>,
 }
 
 impl Holds {
     pub(super) fn preemption_of(&self, host: u32) -> Option<Preemption> {
-        self.preemption.filter(|_| self.hosts.contains(&host))
+        let mut preemption = self.preemption.filter(|_| self.hosts.contains(&host))?;
+        preemption.point.take_if(|it| it.host != host).inspect(|_| preemption.takes_stacks = false);
+        Some(preemption)
+    }
+
+    pub(super) fn extend_trail(&mut self, sightings: Vec<Sighting>, shown: Vec<i32>) {
+        self.trail.extend(sightings);
+        self.shown = shown;
     }
 
     pub(super) fn add(&mut self, host: u32, holds: Vec<Hold>) {
@@ -86,6 +98,35 @@ impl Engine {
         }
         holds.sort_by_key(|(_, hold)| hold.number);
         holds
+    }
+
+    /// The trail of [`Preemption::point`]. Its numbers begin anew if the host restarts.
+    pub fn trail(&self) -> &[Sighting] {
+        &self.holds.trail
+    }
+
+    /// With [`Preemption::takes_stacks`], the stack of the thread at the last hold or at the point, and then that of
+    /// its first rival that had to wait. Each has the program's own frames, as far as they are known.
+    pub fn held_stacks(&self) -> &[Vec<Frame>] {
+        &self.holds.stacks
+    }
+
+    pub(super) fn take_held_stacks(&mut self, host: u32) {
+        for id in std::mem::take(&mut self.holds.shown) {
+            let frames = self.own_frames(host, id).unwrap_or_default();
+            self.holds.stacks.push(frames);
+        }
+    }
+
+    fn own_frames(&mut self, host: u32, id: i32) -> Option<Vec<Frame>> {
+        let mut stacks = self.stacks(&[host], StackScope::Held(id));
+        stacks.retain(|it| it.process.threads.iter().any(|thread| thread.id == Some(id)));
+        if stacks.first()?.lacks_dump {
+            self.scratch_copy().ok()?.add_dumps(&mut stacks, StackScope::Held(id));
+        }
+        let process = &stacks[0].process;
+        let thread = process.threads.iter().find(|it| it.id == Some(id) || process.runtime == Runtime::Go)?;
+        Some(thread.frames.iter().filter(|it| it.is_own).cloned().collect())
     }
 }
 

@@ -56,6 +56,7 @@ fn of_java(text: &str, threads: &[Backtrace]) -> Option<Backtrace> {
     // Java calls a thread runnable even while it waits for a socket.
     let state = threads.iter().find(|it| it.id == id).map_or("has just started", |it| &it.state);
     let mut stack = Backtrace::new(format!("thread `{name}`"), state);
+    stack.id = id;
     stack.is_blocked = ["State: BLOCKED", "Lock.lock(", "Queue.put("].iter().any(|it| text.contains(it));
     for line in rest.lines().map(str::trim) {
         if let Some((function, place)) = line.strip_prefix("at ").and_then(|it| it.split_once('(')) {

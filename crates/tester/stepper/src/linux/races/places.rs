@@ -238,7 +238,7 @@ impl Places {
             Kind::Compiled(files) => {
                 let stop = Stop { tracee, tick: self.ticks, random };
                 let mut traps = files.iter_mut().map(|it| match &mut self.traced {
-                    Some(traced) => it.visit_traced(tracee, traced, registers),
+                    Some(visits) => it.visit_traced(tracee, visits, registers),
                     None => it.visit(stop, &mut self.watch, registers),
                 });
                 traps.find(|it| !matches!(it, Trap::Other)).unwrap_or(Trap::Other)

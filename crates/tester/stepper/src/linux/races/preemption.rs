@@ -237,7 +237,7 @@ impl Holds {
             return false;
         }
         let (tracee, was_held) = (threads[slot].tracee, self.is_held(slot));
-        let is_at_call = self.held.get(&slot).is_some_and(|held| held.visit.is_call);
+        let is_at_call = self.held.get(&slot).is_some_and(|held| held.visit.call.is_some());
         self.calls.released = is_at_call.then_some(slot);
         self.end_hold(threads, slot);
         match self.places.get_mut(&threads[slot].process) {

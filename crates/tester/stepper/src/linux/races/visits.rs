@@ -89,8 +89,8 @@ pub(crate) struct Visit {
     pub(super) gil: Range<u64>,
     /// How often the thread has woken another one since it was at the place.
     pub(crate) wakes: u8,
-    /// Whether the thread is at the entry of a system call instead.
-    pub(super) is_call: bool,
+    /// The system call at whose entry the thread is, if it is at no place.
+    pub(super) call: Option<i64>,
 }
 
 impl Visit {

@@ -86,11 +86,11 @@ impl Breakpoints {
     pub(super) fn visit_traced(
         &self,
         tracee: Tracee,
-        traced: &mut Traced,
+        visits: &mut Traced,
         registers: &mut user_regs_struct,
     ) -> Trap {
         let Some((place, _)) = self.take_trap(tracee, registers) else { return Trap::Other };
-        traced.lift(tracee, self.code.site(place));
+        visits.lift(tracee, self.code.site(place));
         let Some(text) = self.describe(tracee, place.address, registers.rbp) else { return Trap::Passed };
         let update = place.is_divisible.then(|| load_operand(tracee, registers)).flatten();
         Trap::Place(Visit { place: text, address: registers.rip, is_own: true, update, ..Visit::default() })

@@ -243,7 +243,7 @@ impl Counters {
         &mut self,
         tracee: Tracee,
         watch: &mut Watch,
-        traced: Option<&mut Traced>,
+        trail: Option<&mut Traced>,
         registers: &mut user_regs_struct,
         random: &Random,
     ) -> Trap {
@@ -271,8 +271,8 @@ impl Counters {
                 None => return Trap::Passed,
             },
         };
-        if let Some(traced) = traced {
-            if traced
+        if let Some(trail) = trail {
+            if trail
                 .repeats(if visit.is_own && visit.address > 0 { visit.address } else { index }, visit.is_own)
             {
                 let _ = tracee.write(COUNTERS + 2 * index, &[0, 0]);

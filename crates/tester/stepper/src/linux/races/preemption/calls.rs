@@ -56,7 +56,7 @@ impl Holds {
             place: format!("a call of {}", table::name(call.number())),
             is_own: true,
             is_in_package: true,
-            is_call: true,
+            call: Some(call.number()),
             familiarity: count.isqrt() / FAMILIARITY_STEP,
             ..Visit::default()
         };

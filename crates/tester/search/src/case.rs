@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ovid_agent::text::plural;
 use ovid_agent::time::Time;
+use ovid_engine::HoldPoint;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::Machine;
@@ -20,6 +21,10 @@ pub struct Case {
     pub selection: Selection,
     /// The most holds of threads.
     pub holds: Option<u64>,
+    /// One more hold after those.
+    pub hold_point: Option<HoldPoint>,
+    /// Whether the run only serves to get the stacks of the threads at that point.
+    pub takes_stacks: bool,
     /// The sources of variation that the seed does not choose.
     pub machine: Machine,
     /// The faults that a sweep has chosen, in the order of time. No planned fault follows them.

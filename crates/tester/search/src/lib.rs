@@ -48,6 +48,7 @@ pub use self::report::{
 pub use self::results::Results;
 pub use self::scratch::Scratch;
 pub use self::session::experiments::{Answer, Edge, Experiment, Experiments};
+pub use self::session::holds::{LeastHolds, Need};
 pub use self::session::measuring::{Measured, Reached};
 pub use self::session::seeds::{Found, Seeds, Shard, Sweep};
 pub use self::session::{Recorded, Session, Settings};

@@ -2,12 +2,15 @@
 //!
 //! A session goes through [`seeds`], and reduces a failing case by [`shrinking`]. If two runs of a case
 //! differ, [`divergence`] looks for the cause. For [`debugging`], a person visits one run. [`measuring`]
-//! finds the lines that the seeds reach, and [`experiments`] find why a case fails.
+//! finds the lines that the seeds reach, and [`experiments`] find why a case fails. Those on
+//! [`holds`] explain [`races`].
 
 mod debugging;
 mod divergence;
 pub(crate) mod experiments;
+pub(crate) mod holds;
 pub(crate) mod measuring;
+mod races;
 pub(crate) mod seeds;
 mod shrinking;
 
@@ -23,7 +26,7 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
-use ovid_engine::RewindError;
+use ovid_engine::{HoldPoint, RewindError};
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
 
 use self::measuring::{Measured, Measurement};
@@ -47,10 +50,11 @@ pub struct Settings {
     pub store: PathBuf,
     /// By default, the number of CPUs.
     pub jobs: Option<NonZeroUsize>,
-    /// With the next three, the default of each [`Case`].
+    /// With the next four, the default of each [`Case`].
     pub time_limit_s: u64,
     pub selection: Selection,
     pub holds: Option<u64>,
+    pub hold_point: Option<HoldPoint>,
     pub machine: Machine,
     /// In seconds of work; see [`Budget`].
     pub shrink_limit: Duration,
@@ -135,6 +139,8 @@ impl<'a, S: Subject> Session<'a, S> {
             time_limit_s: self.settings.time_limit_s,
             selection: self.settings.selection.clone(),
             holds: self.settings.holds,
+            hold_point: self.settings.hold_point,
+            takes_stacks: false,
             machine: self.settings.machine,
             crash_points: Vec::new(),
             steering: None,

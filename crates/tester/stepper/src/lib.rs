@@ -255,12 +255,8 @@ pub struct Hold {
     pub during_ns: std::ops::Range<u64>,
     /// The source line, the function or the event.
     pub place: String,
-    /// Whether that is in neither the language's libraries nor a package of Python.
-    pub is_users_code: bool,
     /// The same in every run for the same instruction. A hold at an unlock has none.
     pub site: Option<u64>,
-    /// The thread's name, if it has one of its own.
-    pub thread: Option<String>,
     /// The id that the program sees.
     pub thread_id: i32,
     /// Which thread was held where, and what ran meanwhile.

@@ -81,12 +81,18 @@ impl Reading {
 
 impl TestResult {
     /// Whether a failed test has run at some time of `during`.
-    pub fn overlaps(&self, during: &RangeInclusive<Time>) -> bool {
+    fn overlaps(&self, during: &RangeInclusive<Time>) -> bool {
         self.times.iter().any(|own| own.start() <= during.end() && during.start() <= own.end())
     }
 
+    /// From the first start of a failed test to its last end.
+    pub fn span(&self) -> Option<RangeInclusive<Time>> {
+        let (starts, ends) = (self.times.iter().map(|it| *it.start()), self.times.iter().map(|it| *it.end()));
+        Some(starts.min()?..=ends.max()?)
+    }
+
     /// Rust's runner names a thread after its test, and Linux keeps the first bytes of that name.
-    pub fn has_thread(&self, thread: &str) -> bool {
+    fn has_thread(&self, thread: &str) -> bool {
         let starts = self.name.match_indices([':', '.']).map(|(at, _)| at + 1);
         let mut ends = [0].into_iter().chain(starts).map(|at| &self.name[at..]);
         ends.any(|end| end == thread || thread.len() >= THREAD_NAME_BYTES && end.starts_with(thread))

@@ -143,6 +143,10 @@ pub struct SystemArgs {
     #[arg(long, value_name = "COUNT")]
     #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) holds: Option<u64>,
+    /// After those holds, hold one thread at this point
+    #[arg(long, value_name = "POINT", requires = "holds", requires = "seed", conflicts_with = "seeds")]
+    #[arg(help_heading = "Flags that a failure prints")]
+    pub(crate) hold_point: Option<ovid_engine::HoldPoint>,
     /// Inject a fault in this gap of the seed, as fault 0. Can be repeated
     #[arg(long, value_name = "POINT", requires = "seed", conflicts_with = "seeds")]
     #[arg(help_heading = "Flags that a failure prints")]
@@ -302,6 +306,7 @@ impl SystemArgs {
             time_limit_s: self.time_limit.unwrap_or(system.time_limit_s),
             selection: Selection { requests: self.only_requests.clone(), faults: self.only_faults.clone() },
             holds: self.holds,
+            hold_point: self.hold_point,
             machine: self.machine.unwrap_or_default(),
             shrink_limit: Duration::from_secs(shrink_limit_s.into()),
             logs_calls: self.syscall_log,

@@ -147,6 +147,11 @@ impl System {
         self.probes_ports && !self.has_test() && !self.has_workload()
     }
 
+    /// Whether threads of a plain suite stall in this seed. Those with collisions are others.
+    pub(crate) fn may_stall(&self, seed: u64) -> bool {
+        self.longest_hold.is_none() && seed % 4 == 3
+    }
+
     /// Whether it only runs a suite, without servers or faults.
     pub(crate) fn is_plain_suite(&self) -> bool {
         self.test.suite.is_some() && self.choices() == Choices { requests: false, faults: false }

@@ -55,6 +55,7 @@ fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str
         ("--only-faults", case.selection.faults.as_ref().map(ToString::to_string)),
         ("--holds", case.holds.map(|it| it.to_string())),
         ("--machine", (!machine.is_empty()).then(|| machine.to_string())),
+        ("--hold-point", case.hold_point.map(|it| it.to_string())),
         ("--only-requests", case.selection.requests.as_ref().map(ToString::to_string)),
     ];
     let first = [("--time-limit", time_limit_s.map(|it| it.to_string()))];

@@ -177,6 +177,9 @@ pub(super) struct VirtualTimeArgs {
     /// flag
     #[arg(long, value_name = "COUNT", requires = "virtual_time")]
     pub(super) holds: Option<u64>,
+    /// After those holds, hold one thread at this point. Shrinking prints this flag
+    #[arg(long, value_name = "POINT", requires = "holds", requires = "seed")]
+    pub(super) hold_point: Option<ovid_engine::HoldPoint>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "virtual_time", requires = "seed", conflicts_with = "test_count")]
     pub(super) hash: Option<ovid_search::RunHash>,
@@ -250,6 +253,7 @@ impl TestArgs {
                 faults: stepping.only_faults.clone(),
             },
             holds: stepping.holds,
+            hold_point: stepping.hold_point,
             machine: ovid_search::Machine::default(),
             shrink_limit: Duration::from_secs(shrink_limit_s.into()),
             logs_calls: stepping.syscall_log,

@@ -1,19 +1,23 @@
-//! What a report says about the programs' threads: the holds that may explain a failure, and deadlocks.
+//! What a run knows about the programs' threads: their holds, their trail, and deadlocks.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ovid_engine::{Engine, Hold, Preemption};
+use ovid_agent::time::Time;
+use ovid_engine::{Engine, Frame, Hold, Preemption, Sighting, Strategy};
 
 use super::{Recording, Symptom};
 use crate::case::Case;
 
 #[derive(Clone, Default)]
 pub struct Threads {
-    /// The latest holds, each with the name of its host.
-    holds: Vec<(String, Hold)>,
+    /// The latest holds, each with the number and the name of its host.
+    holds: Vec<(u32, String, Hold)>,
+    trail: Vec<Sighting>,
+    stacks: Vec<Vec<Frame>>,
     deadlocks: Vec<String>,
-    /// If a test of a suite has failed, the places in `holds` of its latest ones, the last first.
-    of_test: Option<Vec<usize>>,
+    /// When the first failed test of a suite has run.
+    pub test_span: Option<RangeInclusive<Time>>,
 }
 
 impl Threads {
@@ -24,33 +28,40 @@ impl Threads {
             Some(Ok(found)) => found.iter().map(|(host, text)| format!("{} {text}", name(*host))).collect(),
             Some(Err(error)) => vec![format!("The run cannot be copied to look for deadlocks: {error}.")],
         };
-        let holds = engine.holds().into_iter().map(|(host, hold)| (name(host), hold)).collect();
-        Self { holds, deadlocks, of_test: None }
-    }
-
-    /// Makes the notes name only the holds of a failed test, and of those the ones in the user's code if
-    /// there are any.
-    pub fn narrow_to_test(&mut self, is_of_test: impl Fn(&Hold) -> bool) {
-        let latest = |must_be_users: bool| {
-            let is_wanted = |hold: &Hold| (hold.is_users_code || !must_be_users) && is_of_test(hold);
-            let places = (0..self.holds.len()).rev().filter(|&place| is_wanted(&self.holds[place].1));
-            places.take(NOTES_MAX).collect::<Vec<_>>()
-        };
-        self.of_test = Some(Some(latest(true)).filter(|it| !it.is_empty()).unwrap_or_else(|| latest(false)));
+        let holds = engine.holds().into_iter().map(|(host, hold)| (host, name(host), hold)).collect();
+        let (trail, stacks) = (engine.trail().to_vec(), engine.held_stacks().to_vec());
+        Self { holds, trail, stacks, deadlocks, test_span: None }
     }
 
     /// For a failure that needs no hold.
     pub fn forget_holds(&mut self) {
-        (self.holds, self.of_test) = Default::default();
+        self.holds.clear();
     }
 
     /// The latest holds, in order.
     pub fn holds(&self) -> impl DoubleEndedIterator<Item = &Hold> {
-        self.holds.iter().map(|(_, hold)| hold)
+        self.holds.iter().map(|(.., hold)| hold)
     }
 
     pub(crate) fn hold_count(&self) -> u64 {
-        self.holds.last().map_or(0, |(_, hold)| hold.number)
+        self.holds.last().map_or(0, |(.., hold)| hold.number)
+    }
+
+    pub(crate) fn last_hold(&self) -> Option<(u32, &Hold)> {
+        self.holds.last().map(|(host, _, hold)| (*host, hold))
+    }
+
+    pub(crate) fn last_named_hold(&self) -> Option<(&str, &Hold)> {
+        self.holds.last().map(|(_, name, hold)| (name.as_str(), hold))
+    }
+
+    pub(crate) fn trail(&self) -> &[Sighting] {
+        &self.trail
+    }
+
+    /// See [`Engine::held_stacks`].
+    pub(crate) fn stacks(&self) -> &[Vec<Frame>] {
+        &self.stacks
     }
 }
 
@@ -58,42 +69,56 @@ impl Case {
     /// `None` if the case has no holds.
     pub fn preemption(&self, longest: Duration) -> Option<Preemption> {
         let count_max = self.holds.unwrap_or(u64::MAX);
-        (count_max > 0 && !longest.is_zero()).then(|| Preemption::new(self.seed, longest, count_max))
+        let mut preemption = Preemption::new(self.seed, longest, count_max);
+        (preemption.point, preemption.takes_stacks) = (self.hold_point, self.takes_stacks);
+        if count_max == 0 {
+            // The others would still give the threads priorities.
+            preemption.strategy = Strategy::Delays;
+        }
+        ((count_max > 0 || self.hold_point.is_some()) && !longest.is_zero()).then_some(preemption)
+    }
+
+    /// The same case without the last hold that it selects.
+    #[must_use]
+    pub fn without_last_hold(&self) -> Self {
+        let holds = self.holds.map(|it| it.saturating_sub(u64::from(self.hold_point.is_none())));
+        Self { holds, hold_point: None, ..self.clone() }
     }
 }
 
 impl<E> Recording<E> {
+    /// The last hold that the case selects, if the run has had it.
+    pub fn selected_hold(&self) -> Option<&Hold> {
+        let number = self.case.holds?.checked_add(u64::from(self.case.hold_point.is_some()))?;
+        self.threads.holds().rfind(|it| it.number == number)
+    }
+
     /// The notes on a run that has failed.
     pub(super) fn notes_on_threads(&self) -> Vec<String> {
-        let Threads { holds, deadlocks, of_test } = &self.threads;
+        let Threads { holds, deadlocks, test_span, .. } = &self.threads;
         let seconds = |ns| Duration::from_nanos(ns).as_secs_f64();
-        let describe = |(host, hold): &(String, Hold)| {
+        let describe = |(_, host, hold): &(u32, String, Hold)| {
             format!("\n  {:.6} s  {host}: {}.", seconds(hold.during_ns.start), hold.text)
         };
         let mut notes: Vec<_> = deadlocks.iter().take(NOTES_MAX).cloned().collect();
-        let Some(last) = holds.last() else { return notes };
-        let is_of_test = of_test.as_ref().is_none_or(|places| places.first() == Some(&(holds.len() - 1)));
-        if self.case.holds == Some(last.1.number) && is_of_test {
-            notes.push(format!("The last hold of a thread, number {}:{}", last.1.number, describe(last)));
+        if holds.is_empty() || self.explanation.is_some() {
+            return notes;
+        } else if let Some(selected) = self.selected_hold() {
+            let text: String =
+                holds.iter().filter(|it| it.2.number == selected.number).map(describe).collect();
+            notes.push(format!("The last hold that the flags select:{text}"));
             return notes;
         }
-        let overlaps = |(_, hold): &&(String, Hold)| match self.symptom {
+        let overlaps = |(.., hold): &&(u32, String, Hold)| match self.symptom {
+            _ if test_span.is_some() => false,
             Some(Symptom::Trouble(_)) => seconds(hold.during_ns.end + CRASH_NS) >= self.seconds(),
             _ => self.witnesses.iter().any(|begun| {
                 (hold.during_ns.start.saturating_sub(MARGIN_NS)..hold.during_ns.end)
                     .contains(&begun.as_nanos())
             }),
         };
-        let near: String = match of_test {
-            Some(places) => places.iter().map(|&place| describe(&holds[place])).collect(),
-            None => holds.iter().rev().filter(overlaps).take(NOTES_MAX).map(describe).collect(),
-        };
-        let heading = match (of_test, near.is_empty()) {
-            (None, true) => "",
-            (None, false) => " These holds coincide with the failure:",
-            (Some(_), true) => " None of the latest holds began during the failed test.",
-            (Some(_), false) => " The last holds during the failed test:",
-        };
+        let near: String = holds.iter().rev().filter(overlaps).take(NOTES_MAX).map(describe).collect();
+        let heading = if near.is_empty() { "" } else { " These holds coincide with the failure:" };
         let advice = if self.case.steering.is_some() || self.case.holds.is_some() {
             ""
         } else {

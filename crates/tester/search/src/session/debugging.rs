@@ -157,6 +157,7 @@ impl<S: Subject> Session<'_, S> {
         let case = |place| Case {
             selection: Selection::default(),
             holds: None,
+            hold_point: None,
             ..self.case(failed.case.seed.wrapping_add(place as u64))
         };
         let bar = progress_bar("searching with the agent", SEEDS_MAX, failed.case.time_limit_s);

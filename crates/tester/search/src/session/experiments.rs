@@ -59,25 +59,32 @@ impl<S: Subject> Session<'_, S> {
             Validity::Invalid if run.symptom == symptom => Answer::SameFailure,
             _ => Answer::FailsOtherwise,
         };
-        Experiments {
-            session: self,
-            judge: Box::new(judge),
-            runs: 0,
-            runs_max: if self.settings.shrink_limit.is_zero() { 0 } else { RUNS_MAX },
-            is_cut_short: false,
-            bar: progress_bar("looking for the cause", 0, 0),
-        }
+        Experiments::new(self, judge, if self.settings.shrink_limit.is_zero() { 0 } else { RUNS_MAX })
     }
 
     /// Experiments on which a verdict rests, so that no flag takes their budget away. The caller judges them.
     pub fn experiments_for_verdict(&self, runs_max: u32) -> Experiments<'_, S> {
-        let (judge, bar) =
-            (Box::new(|_: &_| Answer::FailsOtherwise), progress_bar("ranking the failures", 0, 0));
-        Experiments { session: self, judge, runs: 0, runs_max, is_cut_short: false, bar }
+        let bar = progress_bar("ranking the failures", 0, 0);
+        Experiments { bar, ..Experiments::new(self, |_| Answer::FailsOtherwise, runs_max) }
+    }
+}
+
+impl<E> Experiment<E> {
+    pub(super) fn fails(&self) -> bool {
+        self.answer == Answer::SameFailure
     }
 }
 
 impl<'a, S: Subject> Experiments<'a, S> {
+    pub(super) fn new(
+        session: &'a Session<'a, S>,
+        judge: impl Fn(&Recorded<S>) -> Answer + 'a,
+        runs_max: u32,
+    ) -> Self {
+        let bar = progress_bar("looking for the cause", 0, 0);
+        Self { session, judge: Box::new(judge), runs: 0, runs_max, is_cut_short: false, bar }
+    }
+
     /// Replaces the comparison of symptoms, for example by the result of one test of a suite.
     #[must_use]
     pub fn judged_by(self, judge: impl Fn(&Recorded<S>) -> Answer + 'a) -> Self {

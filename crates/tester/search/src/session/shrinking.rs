@@ -1,5 +1,5 @@
 //! Shrinks a failing case by delta debugging: first its length, then its faults and requests, and last the
-//! holds of its threads. It tries only the [`Choices`] that the subject has.
+//! [`holds`](super::holds) of its threads. It tries only the [`Choices`] that the subject has.
 //!
 //! Runs are expensive, so the first attempts keep only the operations that the checker's finding refers to.
 
@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use ovid_agent::sorted::SortedSet;
-use ovid_agent::text::plural;
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 
@@ -35,6 +34,20 @@ impl<S: Subject> Session<'_, S> {
         recording: &mut Recorded<S>,
         repeated: &mut Option<Recorded<S>>,
     ) -> anyhow::Result<Option<String>> {
+        let summary = self.shrink_choices(recording, repeated)?;
+        let is_repeatable = repeated.as_ref().is_some_and(|it| it.hash == recording.hash);
+        if !is_repeatable || recording.symptom.is_none() || self.settings.shrink_limit.is_zero() {
+            return Ok(summary);
+        }
+        let sentences: Vec<_> = summary.into_iter().chain(self.explain_holds(recording, repeated)?).collect();
+        Ok((!sentences.is_empty()).then(|| sentences.join(" ")))
+    }
+
+    fn shrink_choices(
+        &self,
+        recording: &mut Recorded<S>,
+        repeated: &mut Option<Recorded<S>>,
+    ) -> anyhow::Result<Option<String>> {
         let limit = self.settings.shrink_limit;
         if recording.validity == Validity::Invalid
             && !limit.is_zero()
@@ -46,25 +59,16 @@ impl<S: Subject> Session<'_, S> {
                 return Ok(None);
             }
             let Some(shrunk) = shrink(self, recording, limit)? else {
-                return Ok(Some(format!(
-                    "No smaller failure was found with --shrink-limit {}.",
-                    limit.as_secs()
-                )));
+                let text = format!("No smaller failure was found with --shrink-limit {}.", limit.as_secs());
+                return Ok(choices.has_time_limit().then_some(text));
             };
-            let mut summary = match size(choices, recording).zip(size(choices, &shrunk)) {
+            let summary = match size(choices, recording).zip(size(choices, &shrunk)) {
                 Some((from, to)) => format!("Shrunk from {from} to {to}."),
-                None if shrunk.case.holds == Some(0) => "It also fails if no thread is held.".to_owned(),
-                None => format!(
-                    "Shrunk to {} of threads.",
-                    plural(usize::try_from(shrunk.threads.hold_count())?, "hold")
-                ),
+                None => "It also fails if no thread is held.".to_owned(),
             };
-            if shrunk.case.holds > Some(0) && shrunk.case.holds != recording.case.holds {
-                summary += " Without its last hold of a thread, it does not fail in this way. Look for a race there.";
-            }
             let rerun = self.repeat(&shrunk.case)?;
             if self.blame_snapshot(&shrunk, rerun.as_ref())? {
-                return self.shrink(recording, repeated);
+                return self.shrink_choices(recording, repeated);
             }
             *repeated = rerun;
             *recording = shrunk;
@@ -95,9 +99,11 @@ fn shrink<S: Subject>(
         }
         search.end_after_evidence();
         if size(choices, search.best()) == before {
-            // This explains a race better than any smaller run, so it has a budget of its own.
+            // A run without holds is easier to explain than any smaller one, so it has a budget of its own.
             search.budget = session.budget_for_explaining();
-            search.bisect_holds();
+            if choices.has_time_limit() {
+                search.omit_holds();
+            }
             return search.error.map_or(Ok(search.shrunk), Err);
         }
     }
@@ -184,34 +190,7 @@ impl<S: Subject> Search<'_, S> {
 
     fn omit_holds(&mut self) {
         if self.best().threads.hold_count() > 0 {
-            let _ = self.try_cases(&[Case { holds: Some(0), ..self.best().case.clone() }]);
-        }
-    }
-
-    /// Finds a number of holds with which the run fails, but not in that way with one less.
-    fn bisect_holds(&mut self) {
-        self.omit_holds();
-        let (mut passes, mut fails) = (0, self.best().threads.hold_count());
-        // Half a bisection shows nothing.
-        if fails == 0 || self.budget.after(self.best().work * fails.ilog2().saturating_sub(1)).is_spent() {
-            return;
-        }
-        let (case, before) = (self.best().case.clone(), self.shrunk.take());
-        let with = |count| [Case { holds: Some(count), ..case.clone() }];
-        while fails - passes > 1 {
-            let middle = passes.midpoint(fails);
-            match self.try_cases(&with(middle)) {
-                ControlFlow::Continue(Some(_)) => fails = middle,
-                ControlFlow::Continue(None) => passes = middle,
-                ControlFlow::Break(()) => break,
-            }
-        }
-        // If no run has failed, the last hold is the one, and only the limit is still missing from the case.
-        let is_exact = fails - passes == 1 && !self.session.is_stopped();
-        if !is_exact
-            || self.shrunk.is_none() && self.try_cases(&with(fails)) != ControlFlow::Continue(Some(0))
-        {
-            self.shrunk = before;
+            let _ = self.try_cases(&[Case { holds: Some(0), hold_point: None, ..self.best().case.clone() }]);
         }
     }
 

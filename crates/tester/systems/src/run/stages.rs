@@ -11,7 +11,7 @@ use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 use ovid_cluster::hosts::CLIENTS;
 use ovid_cluster::{Executor, Kind, News, Observations};
-use ovid_engine::{Debugging, Hold, Notice};
+use ovid_engine::{Debugging, Notice};
 use ovid_maelstrom::run::{Output, Phase, Run};
 use ovid_search::{CHOSEN_CRASH, Case, Entry, LONGEST_HOLD, Selection, Symptom, Tape, Threads, Trial};
 use ovid_suites::TestResult;
@@ -92,9 +92,7 @@ pub(super) fn record(
     }
     let mut evidence = stages.evidence(&mut seen);
     stages.note_gaps(&mut evidence, &seen, whole_work);
-    if let Some(test) = evidence.failed_tests().next() {
-        threads.narrow_to_test(|hold| is_hold_of(test, &evidence.tests, hold));
-    }
+    threads.test_span = evidence.failed_tests().next().and_then(TestResult::span);
     let Stages { executor, tester, tape, notes, workload, began, symptom, now, .. } = stages;
     let report = verdict::judge(system, tester.seed, workload.as_ref(), &tape, &evidence);
     let mut recording = Recording::new(trial.case, tape, notes, evidence, trial.folder.to_owned(), &report);
@@ -116,14 +114,6 @@ pub(super) fn record(
     recording.happened.requests.append(&mut tester.log().requests);
     recording.happened.requests.sort_by_key(|&(_, at)| at);
     Ok(recording)
-}
-
-/// Whether a hold began during a failed test, and not in the thread of another of the `tests`. One that began
-/// earlier is mostly in a thread that the previous test is leaving behind.
-fn is_hold_of(test: &TestResult, tests: &[TestResult], hold: &Hold) -> bool {
-    let is_foreign = |thread: &str| !test.has_thread(thread) && tests.iter().any(|it| it.has_thread(thread));
-    let start = Time::from_nanos(hold.during_ns.start);
-    test.overlaps(&(start..=start)) && !hold.thread.as_deref().is_some_and(is_foreign)
 }
 
 impl<'a> Stages<'a> {
@@ -357,6 +347,10 @@ impl<'a> Stages<'a> {
     fn hold_threads(&self, longest: Duration) {
         let end = if self.system.servers.is_empty() { u32::MAX } else { CLIENTS };
         let mut preemption = self.case.preemption(longest);
+        if let Some(preemption) = preemption.as_mut().filter(|_| self.system.is_plain_suite()) {
+            preemption.is_for_suite = true;
+            preemption.has_stalls = self.system.may_stall(self.case.seed);
+        }
         if let (Some(preemption), Some(attempt)) = (&mut preemption, Attempt::of(&self.case)) {
             preemption.seed = attempt.seed;
             preemption.focus = attempt.focus;

@@ -111,6 +111,8 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
         },
         holds: saved.holds.filter(|&count| count == 0 && failure.hold.is_none()).or(base.holds),
         machine: base.machine.or(saved.machine),
+        hold_point: None,
+        takes_stacks: false,
         crash_points: Vec::new(),
         steering: Some(Arc::new(attempt)),
     }

@@ -83,7 +83,6 @@ impl Failure {
                 trigger: trigger(onset, unshrunk),
             }
         });
-        let last_hold = run.threads.holds().next_back().filter(|it| run.case.holds == Some(it.number));
         Self {
             path: PathBuf::new(),
             owner: Owner::of(args).redacted(system),
@@ -93,7 +92,7 @@ impl Failure {
             case: Case { machine: machines::of(system, &run.case), ..run.case.clone() },
             hash: crate::replay::hash_of(system, run).portable(),
             faults: numbered(skews.chain(others).collect()),
-            hold: last_hold.map(|hold| SavedHold::at(system, &hold.place)),
+            hold: run.selected_hold().map(|hold| SavedHold::at(system, &hold.place)),
             sequel: Vec::new(),
             attempts: ATTEMPTS,
             seeds: 0,

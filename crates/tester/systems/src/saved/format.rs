@@ -56,7 +56,7 @@ pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) ->
             lines.push(format!("lines = {}", list(saved.lines.iter().map(|line| string(line)))));
         }
     }
-    let Case { seed, time_limit_s, selection, holds, crash_points, .. } = &failure.case;
+    let Case { seed, time_limit_s, selection, holds, hold_point, crash_points, .. } = &failure.case;
     // TOML's integers have 63 bits.
     let seed = if i64::try_from(*seed).is_ok() { seed.to_string() } else { format!("\"{seed}\"") };
     lines.push(format!("\n[run]\nseed = {seed}\ntime-limit = {time_limit_s}"));
@@ -66,6 +66,7 @@ pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) ->
     lines.extend(selection.requests.iter().map(|numbers| format!("only-requests = \"{numbers}\"")));
     lines.extend(holds.map(|count| format!("holds = {count}")));
     lines.extend(has_machine.then(|| format!("machine = \"{}\"", failure.case.machine)));
+    lines.extend(hold_point.map(|point| format!("hold-point = \"{point}\"")));
     lines.push(format!("hash = \"{}\"\n", failure.hash));
     lines.join("\n")
 }
@@ -107,6 +108,8 @@ pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failur
             faults: optional(&run, "only-faults")?,
         },
         holds: optional(&run, "holds")?,
+        hold_point: optional(&run, "hold-point")?,
+        takes_stacks: false,
         machine: optional::<Machine>(&run, "machine")?.unwrap_or_default().or(Machine::first()),
         crash_points: items(&run, "crash-point").map(parsed).collect::<Result<_, _>>()?,
         steering: None,
@@ -346,8 +349,17 @@ const KEYS: [&str; 13] = [
     "run",
 ];
 const LINE_KEYS: [&str; 2] = ["place", "lines"];
-const RUN_KEYS: [&str; 8] =
-    ["seed", "time-limit", "crash-point", "only-faults", "only-requests", "holds", "machine", "hash"];
+const RUN_KEYS: [&str; 9] = [
+    "seed",
+    "time-limit",
+    "crash-point",
+    "only-faults",
+    "only-requests",
+    "holds",
+    "hold-point",
+    "machine",
+    "hash",
+];
 const FAULT_KEYS: [&str; 16] = [
     "kind",
     "victims",

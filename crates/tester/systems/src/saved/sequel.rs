@@ -8,7 +8,6 @@ use std::path::Path;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_engine::{CoveredLine, SourceLine};
-use ovid_search::Case;
 
 use super::attempt;
 use super::failure::Failure;
@@ -18,8 +17,10 @@ use crate::run::Session;
 /// The lines after the hold, and after the calls of its function, that run if the race does not happen. The
 /// failed run also has lines that only the bug reaches, and that a fix is meant to avoid.
 pub(super) fn find(session: &Session<'_>, failure: &Failure) -> anyhow::Result<Vec<SavedHold>> {
-    let (Some(hold), Some(count)) = (&failure.hold, failure.case.holds) else { return Ok(Vec::new()) };
-    let unheld = Case { holds: Some(count.saturating_sub(1)), ..failure.case.clone() };
+    let Some(hold) = failure.hold.as_ref().filter(|_| failure.case.holds.is_some()) else {
+        return Ok(Vec::new());
+    };
+    let unheld = failure.case.without_last_hold();
     let Some((_, reached)) = session.measure_all(&unheld)?.filter(|(run, _)| run.symptom.is_none()) else {
         return Ok(Vec::new());
     };

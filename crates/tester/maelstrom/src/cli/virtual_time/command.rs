@@ -24,6 +24,7 @@ pub(super) fn repeating(
     flags.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
     flags.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
     flags.extend(case.holds.map(|count| format!("--holds {count}")));
+    flags.extend(case.hold_point.map(|point| format!("--hold-point {point}")));
     flags.extend(hash.map(|hash| format!("--hash {hash}")));
     Ok(with_flags(words.map(|word| word.to_string_lossy().into_owned()), flags))
 }
@@ -46,8 +47,9 @@ fn with_flags(mut words: impl Iterator<Item = String>, flags: Vec<String>) -> St
 }
 
 /// The flags that choose cases. Each takes a value.
-const REPLACED: [&str; 10] = [
+const REPLACED: [&str; 11] = [
     "--holds",
+    "--hold-point",
     "--hash",
     "--time-limit",
     "--nemesis-interval",

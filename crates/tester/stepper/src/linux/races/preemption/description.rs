@@ -44,9 +44,7 @@ impl Held {
             number: self.number,
             during_ns,
             place: self.visit.place.clone(),
-            is_users_code: self.visit.is_own && !self.visit.is_in_package,
             site: (self.visit.wakes == 0).then(|| self.visit.site()),
-            thread: threads[slot].name.clone(),
             thread_id: threads[slot].id,
             text,
         }

@@ -1,0 +1,236 @@
+//! Finds the cause of a failure that needs [`holds`](super::holds) of threads.
+//!
+//! A hold may only shift the timing of something else. So a *race* is claimed only if two runs with the same
+//! hold differ in one line of another thread: the run fails if that line comes during the hold, and passes if
+//! it comes just after. Both must stay so with a slightly longer hold, which a coincidence would hardly do.
+
+use std::time::Duration;
+
+use ovid_engine::{Frame, Sighting, SourceLine};
+
+use super::experiments::{Answer, Experiments};
+use super::holds::{Need, Reduced, SWITCH, point_of, varied};
+use super::{Recorded, Session};
+use crate::case::Case;
+use crate::cause::{Cause, Line, Place};
+use crate::recording::Recording;
+use crate::subject::Subject;
+
+/// The line of another thread that must fall into the hold.
+struct Rival<E> {
+    sighting: Sighting,
+    /// Where that thread is seen next.
+    next: Option<String>,
+    /// Of the held thread, and of this one.
+    stacks: Vec<Vec<Frame>>,
+    passing: Option<Recording<E>>,
+}
+
+impl<S: Subject> Session<'_, S> {
+    /// Replaces a repeatable failure and its rerun by those with the least holds, and explains it if a race or a
+    /// stall is its cause. Returns a sentence about the holds, if it needs any.
+    pub(super) fn explain_holds(
+        &self,
+        recording: &mut Recorded<S>,
+        repeated: &mut Option<Recorded<S>>,
+    ) -> anyhow::Result<Option<String>> {
+        let mut experiments = self.experiments(recording).within(RUNS_MAX);
+        let (during, is_alone) =
+            (recording.threads.test_span.clone(), !self.subject.choices().has_time_limit());
+        let Some(mut reduced) = experiments.reduce_holds(recording, during.as_ref(), is_alone)? else {
+            return Ok(None);
+        };
+        let rerun = self.repeat(&reduced.run.case)?;
+        if rerun.as_ref().is_none_or(|it| it.hash != reduced.run.hash) {
+            return Ok(None);
+        }
+        let explained = experiments.explain(&mut reduced)?;
+        let summary = summary(&reduced, explained.is_some());
+        (*recording, *repeated) = (reduced.run, rerun);
+        recording.explanation = explained.map(|(cause, passing)| experiments.conclude(cause, passing));
+        Ok(Some(summary))
+    }
+}
+
+impl<S: Subject> Experiments<'_, S> {
+    /// The cause, and the nearest run that passes.
+    fn explain(
+        &mut self,
+        reduced: &mut Reduced<S::Evidence>,
+    ) -> anyhow::Result<Option<(Cause, Option<Recorded<S>>)>> {
+        let run = &reduced.run;
+        let (Need::Switch | Need::Stall, Some((host, hold))) = (reduced.need, run.threads.last_named_hold())
+        else {
+            return Ok(None);
+        };
+        let (length, shown) = (point_of(run).length, shown(&hold.place));
+        let mut cause = Cause {
+            moment: Some(format!("{:.6}", seconds(hold.during_ns.start + 1000))),
+            ..Cause::default()
+        };
+        let action = if length > SWITCH {
+            format!("stands still for {}", millis(length))
+        } else {
+            "is preempted".to_owned()
+        };
+        let mut first = place("one thread", host, &hold.place, action);
+        let shorter = reduced.shorter.as_ref().map(|it| millis(point_of(it).length));
+        cause
+            .conditions
+            .extend(shorter.map(|it| format!("The run passes if the thread stands still for only {it}.")));
+        if let Some(rival) = self.find_rival(run)? {
+            let mut other = place("another", host, &rival.sighting.place, "runs meanwhile".to_owned());
+            for (place, frames) in [&mut first, &mut other].into_iter().zip(&rival.stacks) {
+                place.stack = callers(place.line.as_ref(), frames);
+            }
+            let line = self::shown(&rival.sighting.place);
+            cause.sentence = format!("a race between a thread at {shown} and another at {line}");
+            cause.places = vec![first, other];
+            let next =
+                rival.next.map(|it| format!(", and fails if that gets as far as {}", self::shown(&it)));
+            let next = next.unwrap_or_default();
+            cause.conditions.insert(
+                0,
+                format!(
+                    "The run passes if the other thread waits at {line} until the first has continued{next}."
+                ),
+            );
+            cause.conditions.extend(self.find_window(reduced)?);
+            return Ok(Some((cause, rival.passing)));
+        }
+        // With a fault, the stall may only move the moment that the fault hits.
+        if reduced.shorter.is_none() || !run.happened.faults.is_empty() {
+            return Ok(None);
+        }
+        let seen = self.run(&Case { takes_stacks: true, ..run.case.clone() })?;
+        let frames = seen.as_ref().and_then(|it| it.run.threads.stacks().first());
+        first.stack = frames.map(|it| callers(first.line.as_ref(), it)).unwrap_or_default();
+        cause.sentence = format!("a thread stalls for {} at {shown}", millis(length));
+        cause.places = vec![first];
+        Ok(Some((cause, reduced.shorter.take())))
+    }
+
+    /// Lets the other threads get ever less far during the hold.
+    fn find_rival(&mut self, run: &Recorded<S>) -> anyhow::Result<Option<Rival<S::Evidence>>> {
+        let seen: Vec<_> = run.threads.trail().iter().filter(|it| it.is_during_hold).collect();
+        let lines = starts_of_lines(seen.iter().copied());
+        // The threads wait at the start of this line, or nowhere after the last one.
+        let waiting_at = |index: u64, extra: Duration| {
+            let limit = usize::try_from(index).ok().and_then(|it| lines.get(it)).map(|it| it.number - 1);
+            varied(run, |point| (point.rival_visits, point.length) = (limit, point.length + extra))
+        };
+        if lines.is_empty() {
+            return Ok(None);
+        }
+        let edge = self.bisect((lines.len() as u64, 0), |index| waiting_at(index, Duration::ZERO))?;
+        let nearest = match edge.other {
+            _ if edge.fails != edge.beyond + 1 => None,
+            None => self.run(&waiting_at(0, Duration::ZERO))?,
+            other => other,
+        };
+        let Some(nearest) = nearest.filter(|it| it.answer == Answer::Passes) else { return Ok(None) };
+        let seeing = Case { takes_stacks: true, ..waiting_at(edge.beyond, EXTRA) };
+        let Some(longer) = self.run(&seeing)?.filter(|it| it.answer == Answer::Passes) else {
+            return Ok(None);
+        };
+        if self.failing(&waiting_at(edge.fails, EXTRA))?.is_none() {
+            return Ok(None);
+        }
+        let (sighting, later) = lines[usize::try_from(edge.beyond)?..].split_first().expect("it is a line");
+        Ok(Some(Rival {
+            sighting: (*sighting).clone(),
+            next: later.first().filter(|it| it.thread_id == sighting.thread_id).map(|it| it.place.clone()),
+            stacks: longer.run.threads.stacks().to_vec(),
+            passing: Some(nearest.run),
+        }))
+    }
+
+    /// Moves the hold to the thread's earlier and later lines, until the run passes.
+    fn find_window(&mut self, reduced: &Reduced<S::Evidence>) -> anyhow::Result<Vec<String>> {
+        let visit = point_of(&reduced.run).visit;
+        let Some(held) = reduced.trail.iter().find(|it| it.number == visit) else { return Ok(Vec::new()) };
+        let lines = starts_of_lines(reduced.trail.iter().filter(|it| it.thread_id == held.thread_id));
+        let earlier: Vec<_> = lines.iter().rev().filter(|it| it.number < visit).take(MOVES_MAX).collect();
+        let later: Vec<_> = lines.iter().filter(|it| it.number > visit).take(MOVES_MAX).collect();
+        let mut conditions = Vec::new();
+        for (lines, words) in [(earlier, "opens at"), (later, "has closed at")] {
+            for line in lines {
+                match self.run(&varied(&reduced.run, |point| point.visit = line.number))?.map(|it| it.answer) {
+                    Some(Answer::SameFailure) => continue,
+                    Some(Answer::Passes) => conditions.push(format!(
+                        "The window {words} {}: the run passes if the first thread stops before that instead.",
+                        shown(&line.place)
+                    )),
+                    _ => {}
+                }
+                break;
+            }
+        }
+        Ok(conditions)
+    }
+}
+
+fn summary<E>(reduced: &Reduced<E>, is_explained: bool) -> String {
+    let count = reduced.run.threads.hold_count();
+    let holds = if count == 1 {
+        "one hold of a thread".to_owned()
+    } else {
+        format!("the last of {count} holds of threads")
+    };
+    let text = reduced.run.threads.holds().next_back().map_or("", |it| &it.text);
+    match reduced.need {
+        _ if is_explained => format!("It needs {holds}."),
+        Need::Delay => format!("It needs {holds}, but only for the time that passes."),
+        _ => format!("It needs {holds}, which may only shift its timing: {text}."),
+    }
+}
+
+/// The first of each row of sightings of one thread at one line.
+fn starts_of_lines<'a>(sightings: impl Iterator<Item = &'a Sighting>) -> Vec<&'a Sighting> {
+    let mut lines: Vec<_> = sightings.collect();
+    lines.dedup_by_key(|it| (it.thread_id, shown(&it.place)));
+    lines
+}
+
+/// A place without its function, if it has a line.
+fn shown(place: &str) -> String {
+    match SourceLine::of(place) {
+        SourceLine { line: 0, function, .. } => function.to_owned(),
+        SourceLine { file, line, .. } => format!("{file}:{line}"),
+    }
+}
+
+fn place(label: &str, host: &str, text: &str, action: String) -> Place {
+    let source = SourceLine::of(text);
+    let line = (source.line > 0).then(|| Line { place: shown(text), function: source.function.to_owned() });
+    let action = if line.is_some() { action } else { format!("{action} at {}", shown(text)) };
+    Place { label: label.to_owned(), host: host.to_owned(), line, action, stack: Vec::new() }
+}
+
+/// The calls that have led to a line. A runtime shows its stack a moment later, so that must still have the line's
+/// function.
+fn callers(line: Option<&Line>, frames: &[Frame]) -> Vec<Line> {
+    let stack = Line::own(frames);
+    let Some(line) = line else { return stack };
+    let name = |it: &Line| it.function.rsplit(['.', ':']).next().unwrap_or_default().to_owned();
+    let is_same = |it: &Line| it.place == line.place || !line.function.is_empty() && name(it) == name(line);
+    stack.into_iter().skip_while(|it| !is_same(it)).skip(1).collect()
+}
+
+fn millis(length: Duration) -> String {
+    let tenths = length.as_micros().div_ceil(100);
+    if tenths >= 100 || tenths.is_multiple_of(10) {
+        format!("{} ms", tenths.div_ceil(10))
+    } else {
+        format!("{}.{} ms", tenths / 10, tenths % 10)
+    }
+}
+
+fn seconds(ns: u64) -> f64 {
+    Duration::from_nanos(ns).as_secs_f64()
+}
+
+const RUNS_MAX: u32 = 45;
+const EXTRA: Duration = Duration::from_micros(300);
+/// In each direction.
+const MOVES_MAX: usize = 3;

@@ -1,4 +1,4 @@
-"""Each command finds a race between threads by default, says where the thread was held, and replays that."""
+"""Each command finds a race between threads by default, finds its cause, and replays that."""
 
 import os
 import platform
@@ -11,6 +11,8 @@ import unittest
 import tiers
 from grading_support import CHECKOUT, DEFAULT_CLOCK, grade
 from systems import OVID, InFolder
+
+RACES = CHECKOUT / "tests/systems/races"
 
 
 @unittest.skipUnless(platform.machine() == "x86_64", "threads are held only on x86-64")
@@ -34,22 +36,43 @@ class Races(InFolder):
             env={**os.environ, "OVID_BIN": str(OVID)},
         ).stdout
 
-    def test_a_system_fails_only_with_its_last_hold(self):
+    def search(self, *words, seeds=60):
+        self.text = self.ovid("--seeds", seeds, "--fail-fast", "--machine=plain", *words, status=1)
+        return self.text
+
+    def command_after(self, heading):
+        return shlex.split(re.search(rf"{heading}:\n +ovid test (.*)", self.text)[1])
+
+    def test_a_race_comes_with_both_stacks_and_the_nearest_run_that_passes(self):
         self.require("cc")
         source = CHECKOUT / "crates/tester/engine/tests/programs/races/counter.c"
         subprocess.run(["cc", "-g", "-pthread", "-o", self.folder / "counter", source], check=True)
         test = '[test]\nonce = "./counter racy | grep 200"\n'
         self.put("system.toml", test)
-        text = self.ovid("--seeds", 40, "--shrink-limit", 600, status=1)
-        self.assertRegex(
-            text, r"last hold of a thread, number \d+:\n.* at counter\.c:17 in increment\. Meanwhile"
+        self.search("--shrink-limit", 600)
+        self.assertIn("Cause: a race between a thread at counter.c:17 and another at counter.c:17", self.text)
+        self.assertEqual(
+            len(re.findall(r"counter\.c:17 in increment .*\n +counter\.c:31 in work", self.text)), 2
         )
-        replay = shlex.split(re.search(r"ovid test (.*--hash.*)", text)[1])
-        self.assertIn("counter.c:17", self.ovid(*replay, status=1))
-        place = replay.index("--holds") + 1
-        self.ovid(*replay[:place], int(replay[place]) - 1, status=0)
+        self.assertIn("The window closes between counter.c:17 and counter.c:29", self.text)
+        self.assertIn("counter.c:17", self.ovid(*self.command_after("To repeat it"), status=1))
+        self.ovid(*self.command_after("The nearest run that passes"), status=0)
         self.put("system.toml", f"longest-hold = 0\n{test}")
         self.ovid("--seeds", 40, status=0)
+
+    def test_a_lost_wakeup_needs_one_stall(self):
+        self.require("go")
+        shutil.copy(RACES / "tank_test.go", self.folder)
+        self.put("go.mod", "module tank\ngo 1.18\n")
+        self.search("--", "go", "test", seeds=120)
+        length = re.search(r"first +tank_test\.go:\d+ in tank\.pump +stands still for (\d+) ms", self.text)
+        self.assertIn(int(length[1]), range(25, 45), self.text)
+        self.ovid(*self.command_after("To repeat it"), status=1)
+
+    def test_a_worker_of_node_is_held_between_two_writes(self):
+        self.require("node")
+        shutil.copy(RACES / "receipt.js", self.folder)
+        self.search("--shrink-limit=0", "--", "node", "receipt.js")
 
     def test_a_lab_shows_a_deadlock_and_saves_its_script(self):
         folder = self.wrong("chatroom-threads", "lock-order")

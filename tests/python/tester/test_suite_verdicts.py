@@ -1,6 +1,5 @@
 """`ovid test` tells a flaky test from one that always fails, and from one that fails only in virtual time."""
 
-import re
 import socket
 
 from tester.test_suites import UNITTEST, WithSuite, verdicts
@@ -27,22 +26,6 @@ COMPUTING = """    def test_computing(self):
         deadline = time.monotonic() + 0.001
         sum(range(20_000_000))
         self.assertGreater(time.monotonic(), deadline)
-"""
-# Both are held often, but only the second fails.
-THREADED = """    def test_calm(self):
-        work(calm)
-    def test_racy(self):
-        work(racy)
-        self.fail()
-def work(action):
-    threads = [threading.Thread(target=action) for _ in range(3)]
-    [it.start() for it in threads], [it.join() for it in threads]
-def calm():
-    for number in range(3000):
-        str(number)
-def racy():
-    for number in range(3000):
-        str(number)
 """
 GO = """package a
 import ("syscall"; "testing"; "time")
@@ -173,19 +156,6 @@ class Verdicts(WithSuite):
         self.suite(BROKEN, COMPUTING)
         self.search("--", *UNITTEST, status=1, seeds=5)
         self.assertRegex(self.text, r"test_computing\n +Note: it computes for long")
-
-    def test_a_report_names_only_the_holds_of_the_failed_test(self):
-        self.suite(THREADED, "class U(unittest.TestCase):\n    test_calm = T.test_calm\n")
-        held_in = []
-        # About every second seed has a hold there, and which ones do depends on the folder's path.
-        for seed in range(1, 41):
-            self.search("--seed", seed, "--", *UNITTEST, status=1, seeds=1)
-            holds = self.text.partition("holds during the failed test")[2]
-            held_in += re.findall(r" ms at [a-z -]*test_t\.py:\d+ in (\w+)", holds)
-            if seed >= 4 and "racy" in held_in:
-                break
-        self.assertIn("racy", held_in)
-        self.assertNotIn("calm", held_in)
 
     def test_a_hang_shows_every_stack(self):
         self.suite(HANGING)

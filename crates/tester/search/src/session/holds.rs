@@ -14,7 +14,6 @@ use super::experiments::{Answer, Experiment, Experiments};
 use super::{Recorded, Session};
 use crate::case::Case;
 use crate::recording::Recording;
-use crate::recording::threads::LONGEST_HOLD;
 use crate::subject::Subject;
 
 /// The smallest run that was found to fail. Without its last hold, it does not.
@@ -114,22 +113,14 @@ impl<S: Subject> Experiments<'_, S> {
                 start_ns.saturating_sub(earlier.map(|it| it.during_ns.end - it.during_ns.start).sum());
             let end_ns = during.map_or(last.during_ns.end, |it| it.end().as_nanos());
             let Some(trail) = self.survey(&failed.case, 0, host, from_ns..=end_ns)? else { return Ok(None) };
-            let unheld = (Case { holds: Some(0), ..failed.case.clone() }, from_ns, trail);
-            let stalls =
-                failed.threads.holds().filter(|it| length_of(it) > LONGEST_HOLD && overlaps(it, during));
-            for stall in stalls.rev().take(STALLS_MAX) {
-                if let Some(run) = self.hold_alone(&unheld, (host, stall), 1)? {
-                    return self.classify(run, unheld.2).map(Some);
-                }
-            }
-            alone = Some(unheld);
+            alone = Some((Case { holds: Some(0), ..failed.case.clone() }, from_ns, trail));
         } else if self.run(&Case { holds: Some(0), ..failed.case.clone() })?.is_none_or(|it| it.fails()) {
             return Ok(None);
         }
         let Some(decided) = self.find_decisive(failed, during)? else { return Ok(None) };
         let Some((host, hold)) = decided.threads.last_hold() else { return Ok(None) };
-        if let Some(unheld) = alone.filter(|_| length_of(hold) <= LONGEST_HOLD)
-            && let Some(run) = self.hold_alone(&unheld, (host, hold), 2)?
+        if let Some(unheld) = alone
+            && let Some(run) = self.hold_alone(&unheld, (host, hold))?
         {
             return self.classify(run, unheld.2).map(Some);
         }
@@ -192,18 +183,17 @@ impl<S: Subject> Experiments<'_, S> {
         }
     }
 
-    /// Holds a thread only where `hold` was, at one of so many visits. `unheld` has the start of its trail.
+    /// Holds a thread only where `hold` was, at the first visit or else at the last. `unheld` has the start of its trail.
     fn hold_alone(
         &mut self,
         (unheld, from_ns, trail): &(Case, u64, Vec<Sighting>),
         (host, hold): (u32, &Hold),
-        visits_max: usize,
     ) -> anyhow::Result<Option<Recorded<S>>> {
         let has_site = trail.iter().any(|it| Some(it.site) == hold.site);
         let is_same =
             |it: &&Sighting| if has_site { Some(it.site) == hold.site } else { it.place == hold.place };
         let mut visits = trail.iter().filter(is_same);
-        for sighting in [visits.next(), visits.next_back()].into_iter().flatten().take(visits_max) {
+        for sighting in [visits.next(), visits.next_back()].into_iter().flatten() {
             let point = point_for(hold, host, *from_ns, sighting);
             if let Some(run) = self.failing(&Case { hold_point: Some(point), ..unheld.clone() })? {
                 return Ok(Some(run));
@@ -332,7 +322,6 @@ fn overlaps(hold: &Hold, during: Option<&RangeInclusive<Time>>) -> bool {
 
 /// The shortest hold that is tried. A sleeping thread of Go needs a part of it to take over a goroutine.
 pub(super) const SWITCH: Duration = Duration::from_millis(1);
-const STALLS_MAX: usize = 3;
 const MARGIN_NS: u64 = 1_000_000;
 const WINDOW_NS: u64 = 1_000_000_000;
 /// A window of a race may span a few lines.

@@ -73,13 +73,13 @@ impl<S: Subject> Experiments<'_, S> {
         } else {
             "is preempted".to_owned()
         };
-        let mut first = place("one thread", host, &hold.place, action);
+        let mut first = place("first", host, &hold.place, action);
         let shorter = reduced.shorter.as_ref().map(|it| millis(point_of(it).length));
         cause
             .conditions
             .extend(shorter.map(|it| format!("The run passes if the thread stands still for only {it}.")));
         if let Some(rival) = self.find_rival(run)? {
-            let mut other = place("another", host, &rival.sighting.place, "runs meanwhile".to_owned());
+            let mut other = place("second", host, &rival.sighting.place, "runs meanwhile".to_owned());
             for (place, frames) in [&mut first, &mut other].into_iter().zip(&rival.stacks) {
                 place.stack = callers(place.line.as_ref(), frames);
             }
@@ -87,12 +87,12 @@ impl<S: Subject> Experiments<'_, S> {
             cause.sentence = format!("a race between a thread at {shown} and another at {line}");
             cause.places = vec![first, other];
             let next =
-                rival.next.map(|it| format!(", and fails if that gets as far as {}", self::shown(&it)));
+                rival.next.map(|it| format!(", and fails if it gets on to {} before", self::shown(&it)));
             let next = next.unwrap_or_default();
             cause.conditions.insert(
                 0,
                 format!(
-                    "The run passes if the other thread waits at {line} until the first has continued{next}."
+                    "The run passes if the second thread waits at {line} until the first has continued{next}."
                 ),
             );
             cause.conditions.extend(self.find_window(reduced)?);
@@ -153,21 +153,33 @@ impl<S: Subject> Experiments<'_, S> {
         let earlier: Vec<_> = lines.iter().rev().filter(|it| it.number < visit).take(MOVES_MAX).collect();
         let later: Vec<_> = lines.iter().filter(|it| it.number > visit).take(MOVES_MAX).collect();
         let mut conditions = Vec::new();
-        for (lines, words) in [(earlier, "opens at"), (later, "has closed at")] {
+        for (lines, is_earlier) in [(earlier, true), (later, false)] {
+            let mut fails = shown(&held.place);
             for line in lines {
-                match self.run(&varied(&reduced.run, |point| point.visit = line.number))?.map(|it| it.answer) {
-                    Some(Answer::SameFailure) => continue,
-                    Some(Answer::Passes) => conditions.push(format!(
-                        "The window {words} {}: the run passes if the first thread stops before that instead.",
-                        shown(&line.place)
-                    )),
-                    _ => {}
+                let found = self.run(&varied(&reduced.run, |point| point.visit = line.number))?;
+                let place = shown(&line.place);
+                match found.map(|it| it.answer) {
+                    Some(Answer::SameFailure) => fails = place,
+                    Some(Answer::Passes) => {
+                        conditions.push(edge_of_window(&fails, &place, is_earlier));
+                        break;
+                    }
+                    _ => break,
                 }
-                break;
             }
         }
         Ok(conditions)
     }
+}
+
+/// The run `fails` with the hold at one line, and `passes` with it at the start of the previous or the next.
+fn edge_of_window(fails: &str, passes: &str, is_earlier: bool) -> String {
+    let (verb, side) = if is_earlier { ("opens", "earlier") } else { ("closes", "later") };
+    let (from, to) = if is_earlier { (passes, fails) } else { (fails, passes) };
+    let place = if from == to { format!("within {from}") } else { format!("between {from} and {to}") };
+    format!(
+        "The window {verb} {place}: the run passes if the first thread stops {side}, at the start of {passes}."
+    )
 }
 
 fn summary<E>(reduced: &Reduced<E>, is_explained: bool) -> String {

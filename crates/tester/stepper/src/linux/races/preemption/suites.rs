@@ -55,9 +55,12 @@ impl Holds {
         };
         let (process, now_ns) = (threads.running().process, threads.now_ns());
         let lines = self.suite.stalls.get(&process);
+        let SourceLine { file, line, .. } = SourceLine::of(&visit.place);
         let is_due = visit.is_own
             && !visit.is_in_package
-            && SourceLine::of(&visit.place).line > 0
+            && line > 0
+            && file != GENERATED_BY_GO
+            && self.held.is_empty()
             && lines.is_none_or(|it| {
                 !it.contains(&visit.place) && (it.len() as u64) < FIRST_STALLS + now_ns / STALL_INTERVAL_NS
             })
@@ -83,9 +86,10 @@ pub(super) fn until_other_ns(threads: ThreadTable<'_>) -> u64 {
     due_ns.unwrap_or(u64::MAX).saturating_sub(threads.now_ns())
 }
 
+const GENERATED_BY_GO: &str = "_testmain.go";
 const HOLDS_PER_THREAD: u64 = 4;
-const STALL_NS: Range<u64> = 40_000_000..159_000_000;
-const STALL_ODDS: u64 = 6;
+const STALL_NS: Range<u64> = 40_000_000..150_000_000;
+const STALL_ODDS: u64 = 3;
 /// A process may have so many stalls, and one more in each interval.
-const FIRST_STALLS: u64 = 3;
+const FIRST_STALLS: u64 = 8;
 const STALL_INTERVAL_NS: u64 = 1_000_000_000;

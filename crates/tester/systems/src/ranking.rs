@@ -9,6 +9,7 @@
 
 mod calendar;
 mod needs;
+mod stalls;
 mod trials;
 
 use ovid_agent::sorted::SortedMap;
@@ -97,8 +98,7 @@ impl Ranking {
             return Ok(None);
         };
         let (mut run, repeated) = session.run_twice(failing)?;
-        // A race is explained when the failure is shrunk.
-        if run.threads.holds().next().is_none() && run.evidence.failed_tests().any(|it| it.name == *name) {
+        if run.evidence.failed_tests().any(|it| it.name == *name) {
             let passing = passing.as_ref().map(|case| session.run_once(case)).transpose()?;
             let explanation =
                 ovid_search::Explanation { cause: cause.clone(), passing: passing.map(Box::new) };

@@ -46,8 +46,10 @@ impl<S: Subject> Session<'_, S> {
         }
         let explained = experiments.explain(&mut reduced)?;
         let summary = summary(&reduced, explained.is_some());
+        let earlier = recording.explanation.take();
         (*recording, *repeated) = (reduced.run, rerun);
-        recording.explanation = explained.map(|(cause, passing)| experiments.conclude(cause, passing));
+        recording.explanation =
+            explained.map(|(cause, passing)| experiments.conclude(cause, passing)).or(earlier);
         Ok(Some(summary))
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct Need {
 /// The experiments on one test.
 pub(super) struct Inquiry<'a, 'b> {
     pub(super) trials: &'a mut Trials<'b>,
-    test: &'a str,
+    pub(super) test: &'a str,
     tally: &'a Tally,
     /// The plain machine, apart from what the user has fixed.
     pub(super) base: Machine,
@@ -226,13 +226,6 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         self.conclude((Likelihood::Common, source as u64), what, failing, Some(passing))
     }
 
-    fn of_holds(&mut self, whole: Case) -> Result<Need, Stop> {
-        let plain = Case { machine: self.base, ..whole.clone() };
-        let case = if self.fails(&plain)? { plain } else { whole };
-        self.answer(&case)?;
-        self.conclude((Likelihood::Rare, 0), "holds", &case, None)
-    }
-
     fn of_source(&mut self, source: Source, case: &Case) -> Result<Need, Stop> {
         let without = self.without(source, case);
         match source {
@@ -292,7 +285,7 @@ pub(super) fn with(case: &Case, source: Source, value: u64) -> Case {
     Case { machine: case.machine.with(source, value), ..case.clone() }
 }
 
-fn slower(factor: u64) -> String {
+pub(super) fn slower(factor: u64) -> String {
     match factor {
         0 => INSTANT.to_owned(),
         1 => "a machine of ordinary speed".to_owned(),
@@ -303,7 +296,7 @@ fn slower(factor: u64) -> String {
 /// As when a few other programs share each CPU.
 const LOADED_SLOWNESS_MAX: u64 = 4;
 /// As on a busy server for CI.
-const ORDINARY_SLOWNESS_MAX: u64 = 10;
+pub(super) const ORDINARY_SLOWNESS_MAX: u64 = 10;
 /// Fewer can agree by chance.
 const SEEDS_MIN: usize = 3;
 const INSTANT: &str = "a machine whose work takes no time";

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 
 use ovid_agent::sorted::SortedMap;
-use ovid_search::{Answer, Case, Experiments};
+use ovid_search::{Answer, Case, Experiments, LeastHolds};
 use ovid_suites::{Outcome, TestResult};
 
 use crate::args::SystemArgs;
 use crate::file::System;
 use crate::replay;
-use crate::run::Session;
+use crate::run::{Recording, Session};
 
 pub(super) struct Trials<'a> {
     pub(super) session: &'a Session<'a>,
@@ -17,6 +17,8 @@ pub(super) struct Trials<'a> {
     experiments: Experiments<'a, &'a System>,
     /// By the command of the case.
     made: SortedMap<String, Rc<Trial>>,
+    /// For the least holds.
+    searches_left: u32,
 }
 
 /// What is kept of a run.
@@ -29,7 +31,8 @@ pub(super) struct Trial {
 
 impl<'a> Trials<'a> {
     pub(super) fn new(args: &'a SystemArgs, session: &'a Session<'a>, runs_max: u32) -> Self {
-        Self { session, args, experiments: session.experiments_for_verdict(runs_max), made: SortedMap::new() }
+        let (experiments, searches_left) = (session.experiments_for_verdict(runs_max), runs_max / 10);
+        Self { session, args, experiments, made: SortedMap::new(), searches_left }
     }
 
     /// `None` if the budget is spent.
@@ -45,6 +48,15 @@ impl<'a> Trials<'a> {
         let trial = Rc::new(Trial { replay, failed: run.evidence.failed_tests().cloned().collect(), passed });
         self.made.insert(self.key(case), Rc::clone(&trial));
         Ok(Some(trial))
+    }
+
+    /// These experiments need whole runs, so they have a budget of their own. `None` if that does not suffice.
+    pub(super) fn least_holds(&mut self, case: &Case, test: &str) -> anyhow::Result<Option<LeastHolds>> {
+        let Some(left) = self.searches_left.checked_sub(1) else { return Ok(None) };
+        self.searches_left = left;
+        let span =
+            |run: &Recording| run.evidence.failed_tests().find(|it| it.name == test).map(TestResult::span);
+        self.session.least_holds(case, |run| span(run).is_some(), |run| span(run).flatten(), SEARCH_RUNS_MAX)
     }
 
     pub(super) fn earlier(&self, case: &Case) -> Option<Rc<Trial>> {
@@ -74,3 +86,5 @@ impl Trial {
         }
     }
 }
+
+const SEARCH_RUNS_MAX: u32 = 30;

@@ -1,0 +1,64 @@
+//! What a failure needs of the holds of threads: a switch, a stall at one line, or only time.
+
+use std::time::Duration;
+
+use ovid_search::{Case, LeastHolds, Need as Kind, Source};
+use ovid_suites::totals::Likelihood;
+
+use super::needs::{Inquiry, Need, ORDINARY_SLOWNESS_MAX, Stop, slower};
+
+impl Inquiry<'_, '_> {
+    /// The test fails in the `whole` case, and not without its holds.
+    pub(super) fn of_holds(&mut self, whole: Case) -> Result<Need, Stop> {
+        let plain = Case { machine: self.base, ..whole.clone() };
+        let case = if self.fails(&plain)? { plain } else { whole };
+        let Some(least) = self.trials.least_holds(&case, self.test).map_err(Stop::Error)? else {
+            self.answer(&case)?;
+            return self.conclude((Likelihood::Rare, 0), "some holds of its threads", &case, None);
+        };
+        let (mut likelihood, mut what) = describe(&least);
+        let slowness = case.machine.value(Source::Speed);
+        if slowness != self.base.value(Source::Speed) && least.need != Kind::Switch {
+            what = format!("{what}, on {}", slower(slowness));
+            if slowness > ORDINARY_SLOWNESS_MAX {
+                likelihood = Likelihood::Unlikely;
+            }
+        }
+        self.answer(&least.case)?;
+        let degree = DEGREE_MIN + u64::try_from(least.total.as_millis()).unwrap_or(u64::MAX / 2);
+        self.conclude((likelihood, degree), what, &least.case, Some(least.case.without_last_hold()))
+    }
+}
+
+/// A stall at one line is a window in the program, and a defect however rarely a thread stops there. Time that
+/// may pass anywhere only uses up a margin, which the test's author has chosen.
+fn describe(LeastHolds { need, count, total, length, place, .. }: &LeastHolds) -> (Likelihood, String) {
+    let (place, ms) =
+        (place.rsplit('/').next().unwrap_or(place), |it: &Duration| it.as_micros().div_ceil(1000));
+    let up_to = |duration: Duration, longest| match duration {
+        _ if duration <= TIME_SLICE => Likelihood::Common,
+        _ if duration <= longest => Likelihood::Rare,
+        _ => Likelihood::Unlikely,
+    };
+    let earlier = if *count > 1 { ", after earlier holds" } else { "" };
+    match need {
+        Kind::Switch => (Likelihood::Common, format!("a switch of threads at {place}{earlier}")),
+        Kind::Stall => {
+            (up_to(*length, STALL_MAX), format!("one stall of {} ms at {place}{earlier}", ms(length)))
+        }
+        Kind::Delay => (up_to(*total, DELAY_MAX), format!("{} ms of delay in all", ms(total))),
+        Kind::Unknown => {
+            (Likelihood::Rare, format!("holds of up to {} ms in all, the last at {place}", ms(total)))
+        }
+    }
+}
+
+/// What a thread loses whenever another one takes its CPU.
+const TIME_SLICE: Duration = Duration::from_millis(4);
+/// What it loses if several do so in a row.
+const DELAY_MAX: Duration = Duration::from_millis(25);
+/// A container that has used up its quota of CPU time stands still for up to this long, and so does a virtual
+/// machine on a busy host.
+const STALL_MAX: Duration = Duration::from_millis(100);
+/// After the sources that a machine has for a whole run.
+const DEGREE_MIN: u64 = 10;

@@ -172,7 +172,7 @@ class Ranking(WithSuite):
     def test_an_excused_failure_hides_no_other(self):
         tests = self.rank("much_speed", "month", status=1, flags=["--fail-fast"])
         self.assertEqual([test["verdict"] for test in tests.values()], ["failed", "passed"][: len(tests)])
-        self.assertRegex(self.text, r"Cause: .*test_month needs .*\d-(29|30|31) at")
+        self.assertRegex(self.text, r"Cause: to fail, .*test_month needs .*\d-(29|30|31) at")
 
     def test_a_source_that_the_user_has_fixed_excuses_nothing(self):
         self.put("test_t.py", HEADER + f"    def test_pids(self):{ASSUMPTIONS['pids']}\n")

@@ -119,10 +119,17 @@ impl<S: Subject> Experiments<'_, S> {
         }
         let Some(decided) = self.find_decisive(failed, during)? else { return Ok(None) };
         let Some((host, hold)) = decided.threads.last_hold() else { return Ok(None) };
-        if let Some(unheld) = alone
-            && let Some(run) = self.hold_alone(&unheld, (host, hold))?
-        {
-            return self.classify(run, unheld.2).map(Some);
+        if let Some(unheld) = alone {
+            // If the holds have only added up, one that is as long as all of them does the same.
+            let all = decided.threads.holds().filter(|it| it.number == hold.number || overlaps(it, during));
+            let mut summed = hold.clone();
+            summed.during_ns.end =
+                hold.during_ns.start + all.map(|it| it.during_ns.end - it.during_ns.start).sum::<u64>();
+            for candidate in [hold].into_iter().chain((summed != *hold).then_some(&summed)) {
+                if let Some(run) = self.hold_alone(&unheld, (host, candidate))? {
+                    return self.classify(run, unheld.2).map(Some);
+                }
+            }
         }
         Ok(Some(match self.replace(&decided.case, host, hold)? {
             Some((run, trail)) => self.classify(run, trail)?,

@@ -45,7 +45,7 @@ impl Need {
             conditions: self.evidence,
             passing: self.passing.as_ref().and_then(replay),
             runs: trials.count(),
-            ..Cause::new(format!("{} needs {} to fail", self.test, self.what))
+            ..Cause::new(format!("to fail, {} needs {}", self.test, self.what))
         };
         let (likelihood, degree, needs) = (self.likelihood, self.degree, self.what);
         let rank = Rank { likelihood, degree, needs, least: replay(&self.failing) };

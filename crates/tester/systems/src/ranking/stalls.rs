@@ -24,9 +24,13 @@ impl Inquiry<'_, '_> {
                 likelihood = Likelihood::Unlikely;
             }
         }
-        self.answer(&least.case)?;
+        // A point follows the clock, so it may well survive the other sources.
+        let machine = self.base.with(Source::Speed, slowness);
+        let plainer = Case { machine, ..least.case.clone() };
+        let case = if self.fails(&plainer)? { plainer } else { least.case.clone() };
+        self.answer(&case)?;
         let degree = DEGREE_MIN + u64::try_from(least.total.as_millis()).unwrap_or(u64::MAX / 2);
-        self.conclude((likelihood, degree), what, &least.case, Some(least.case.without_last_hold()))
+        self.conclude((likelihood, degree), what, &case, Some(case.without_last_hold()))
     }
 }
 
@@ -56,7 +60,7 @@ fn describe(LeastHolds { need, count, total, length, place, .. }: &LeastHolds) -
 /// What a thread loses whenever another one takes its CPU.
 const TIME_SLICE: Duration = Duration::from_millis(4);
 /// What it loses if several do so in a row.
-const DELAY_MAX: Duration = Duration::from_millis(25);
+const DELAY_MAX: Duration = Duration::from_millis(20);
 /// A container that has used up its quota of CPU time stands still for up to this long, and so does a virtual
 /// machine on a busy host.
 const STALL_MAX: Duration = Duration::from_millis(100);

@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 
 from tester.test_suites import UNITTEST, WithSuite, verdicts
 
-HEADER = """import datetime, os, random, select, socket, subprocess, tempfile, time, unittest
+HEADER = """import datetime, os, random, select, socket, subprocess, tempfile, threading, time, unittest
 def spare_port():
     with socket.create_server(("127.0.0.1", 0)) as holder:
         return holder.getsockname()[1]
@@ -61,6 +61,20 @@ ASSUMPTIONS = {
         assert time.time() < os.path.getmtime(__file__) + {32 * 86400}""",
     "after_midnight": """
         assert (datetime.datetime.now() - datetime.timedelta(hours=11.9)).day == datetime.datetime.now().day""",
+    "margin": """
+        def label(number):
+            digits = list(str(number))
+            digits.reverse()
+            return "".join(digits)
+
+        alarms = []
+        alarm = threading.Timer(0.1, alarms.append, ["late"])
+        alarm.start()
+        for number in range(6):
+            label(number)
+            time.sleep(0.01)
+        alarm.cancel()
+        assert not alarms""",
     "dice": """
         assert random.random() < 0.5""",
     "sound": """
@@ -168,6 +182,11 @@ class Ranking(WithSuite):
         self.assertRegex(self.text, r"more than an ordinary machine does:\n  failed in \d+ of 20")
         self.assertFalse((self.folder / "ovid-regressions").exists())
         self.replay({**tests["pids"], "replay": tests["pids"]["least"]})
+
+    def test_holds_that_only_add_up_to_a_margin_are_not_blamed(self):
+        margin = self.rank("margin", status=0, seeds=12)["margin"]
+        self.assertEqual(margin["likelihood"], "unlikely")
+        self.assertRegex(margin["needs"], r"^[34]\d ms of delay in all")
 
     def test_an_excused_failure_hides_no_other(self):
         tests = self.rank("much_speed", "month", status=1, flags=["--fail-fast"])

@@ -43,7 +43,7 @@ class Reordered(Runner):
         self, cases: list[Case], on_result: Callable[[int, int, Result | None], None]
     ) -> list[Result]:
         plan = json.loads(sys.argv[1])
-        self.generated = [case.name for case in cases if case.name.startswith(GENERATED)]
+        self.order = cases
         hits, misses = Counter(dict.fromkeys(plan["hints"], 0)), 0
         for seed in plan["seeds"]:
             self._trouble = ""
@@ -68,7 +68,7 @@ class Reordered(Runner):
         long: Scripts = {}
         for case in (replace(each, seed=settings.seed_of(each, 0)) for each in cases):
             own[case.name] = partial(self._is_wrong, case)
-            if isinstance(tester, ScriptTester) and case.name in self.generated and case.seed is not None:
+            if isinstance(tester, ScriptTester) and case.name.startswith(GENERATED) and case.seed is not None:
                 lab = labs.find(tester.lab.for_master)
                 passed = cache(partial(tester.attempt_in_search, case, False))
                 for number, trial in enumerate(search.plan(settings, lab, case)[0], 1):

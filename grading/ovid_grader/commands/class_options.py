@@ -59,7 +59,6 @@ SINGLE = {
     **dict.fromkeys(debug_flags.NAMES, "it stops one test of one submission"),
     "fail_fast": "a grade needs all tests",
     "failed": "a grade needs all tests",
-    "explain_all": "the feedback pages explain every failure",
     "syscall_log": "it is for debugging one submission",
     "costs": "it measures one submission",
     "replay": "it repeats one test of one submission",
@@ -71,7 +70,7 @@ SINGLE = {
 PER_COMMAND = {
     *SINGLE,
     *("out", "student", "regrade", "unsearched", "reason", "unset", "dry_run", "unpack", "accept_changes"),
-    *("shard", "merge", "accept_weaker", "jobs", "run_limit", "failures"),
+    *("shard", "merge", "accept_weaker", "jobs", "run_limit", "failures", "explain_all"),
     *("folder", "help", "doctor", "hash", "listing", "matrix", "mutants", "languages", "autolab_problem"),
 }
 
@@ -275,5 +274,5 @@ def check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
         raise UsageError(f"{modes[0]} and {modes[1]} cannot be used together")
     if "jobs" not in options.typed:
         options.jobs = container.jobs(container.cpus(), container.memory_max())
-    if options.shrink_seconds is None:
+    if options.shrink_seconds is None and not options.explain_all:
         options.shrink_seconds = 0

@@ -37,6 +37,7 @@ NOT_IN_SETUP = OWN_OPTIONS | {
     "seeds",
     "run_limit",
     "shrink_seconds",
+    "explain_all",
     "autolab_problem",
     "show_hidden",
 }

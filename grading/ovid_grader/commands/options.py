@@ -331,7 +331,7 @@ def make_parser() -> argparse.ArgumentParser:
     results.add_argument(
         "--explain-all",
         action="store_true",
-        help="explain every failure of a handout (default: only the one to begin with, unless -k selects tests)",
+        help="explain every failure, and find its cause by experiment (default: the first failure's; in a class, none)",
     )
     parser.add_argument(
         "--report",
@@ -366,7 +366,8 @@ def make_parser() -> argparse.ArgumentParser:
         "--shrink-seconds",
         type=zero_or_more,
         metavar="SECONDS",
-        help=f"time to shrink a failed generated test (default: {SHRINK_SECONDS:g}; 0 with --repeat or --run-limit)",
+        help=f"time to shrink a failed generated test (default: {SHRINK_SECONDS:g}; 0 with --repeat or --run-limit); "
+        "with 0, no cause is sought either",
     )
     hosted.add_argument(
         "--autolab-problem",
@@ -580,7 +581,7 @@ def words_for_check(parser: argparse.ArgumentParser, options: argparse.Namespace
     return same_options(
         parser,
         options,
-        left_out | {"matrix", "mutants", "runs", "stop_at", "syscall_log", "failures", "shrink_seconds"},
+        left_out | {"matrix", "mutants", "runs", "stop_at", "syscall_log", "failures", "shrink_seconds", "explain_all"},
     )
 
 

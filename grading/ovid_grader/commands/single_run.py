@@ -25,7 +25,7 @@ from ovid_grader.judge.run import CORRECT, NOT_RUN, TESTERS, Result, Runner
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
 from ovid_grader.judge.tester import Tester, Visit
 from ovid_grader.lab.system_lab import SystemLab
-from ovid_grader.report import reports
+from ovid_grader.report import reports, stages
 from ovid_grader.sandbox import container, isolation
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master import CHECKOUT
@@ -230,7 +230,9 @@ class SingleRun:
         return SOME_WRONG
 
     def _run(self, tester: Tester, summary: reports.Summary) -> int:
-        runner = Runner(tester)
+        # The failure that a brief output explains must be the first one, which gets a cause.
+        is_brief = self.call.terminal.is_brief
+        runner = Runner(tester, order=stages.simplest_first(self.selection.due()) if is_brief else [])
         try:
             runner.grade_all(self.selection.due(), lambda *values: self._on_result(runner, summary, *values))
         finally:

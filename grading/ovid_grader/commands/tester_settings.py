@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 
 from ovid_grader.commands import lab_choice, machine_features
@@ -10,13 +11,14 @@ from ovid_grader.commands.call import Call
 from ovid_grader.judge import confined_model, failures
 from ovid_grader.judge.checks import DECISIONS
 from ovid_grader.judge.submission import Submission
-from ovid_grader.judge.tester import Settings
+from ovid_grader.judge.tester import ALL_CAUSES, FIRST_CAUSES, NO_CAUSES, Settings
 from ovid_grader.judge.traces import Traces
 
 
 def make(call: Call, choice: lab_choice.Choice, submission: Submission, slots: int) -> Settings:
     """The settings for `slots` tests at a time."""
     options, lab = call.options, choice.lab
+    kept = _failures(call, submission)
     return Settings(
         command_line.limits_of(options),
         options.pace,
@@ -25,11 +27,11 @@ def make(call: Call, choice: lab_choice.Choice, submission: Submission, slots: i
         options.repeat,
         options.hide_expected,
         options.one_pace,
-        lambda case: command_line.repeat_command(call.parser, options, case),
+        functools.partial(command_line.repeat_command, call.parser, options),
         Traces(os.path.abspath(options.trace)) if options.trace else None,
         call.seconds_left(),
         confined_model.load(lab.home(), submission) if choice.is_confined else lab.model,
-        _failures(call, submission),
+        kept,
         None if submission.isolation.why_no_virtual_time else 1 if options.seed is None else options.seed,
         options.power_loss,
         options.search,
@@ -38,6 +40,7 @@ def make(call: Call, choice: lab_choice.Choice, submission: Submission, slots: i
         sanitizers_count=options.sanitizers == "fail",
         fails_fast=options.fail_fast,
         logs_calls=options.syscall_log,
+        causes=ALL_CAUSES if options.explain_all else FIRST_CAUSES if kept.shrink_seconds else NO_CAUSES,
         unavailable=machine_features.unavailable_checks(call, lab, submission.isolation),
         unsearched=DECISIONS[options.unsearched[-1]] if options.unsearched else None,
     )

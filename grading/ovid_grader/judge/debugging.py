@@ -17,7 +17,7 @@ from ovid_grader.judge.findings import BREAKPOINT, STOPPED, Blame, Finding
 from ovid_grader.judge.marks import mark_attempt
 from ovid_grader.judge.run import NOT_RUN, WRONG, Result, Runner
 from ovid_grader.judge.script_run import ScriptTester
-from ovid_grader.judge.tester import Attempt, Tester, Visit
+from ovid_grader.judge.tester import NO_CAUSES, Attempt, Tester, Visit
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_master.system import debug_flags
 from ovid_master.system.debug_flags import DebugFlags
@@ -40,7 +40,7 @@ class Debugging:
         case = seeded = replace(test, seed=settings.seed_of(test, 0))
         if flags.attach is not None or self.tester.has_several_runs(seeded):
             runner = Runner(self.tester)
-            runner.settings = replace(settings, runs=None, traces=None)
+            runner.settings = replace(settings, runs=None, traces=None, causes=NO_CAUSES)
             (graded,) = runner.grade_all([test], lambda *_: None)
             case = graded.shown or seeded
             self.say(f"without debugging: {graded.line()}")

@@ -47,6 +47,7 @@ class Kept:
     # The shorter script that has replaced the test's, with its run. The run's first finding lists it.
     shrunk: tuple[Case, Attempt] | None = None
     command: str = ""  # runs the saved script
+    runs: int = 0  # of the shrinking
 
 
 def recorded_hash(case: Case) -> str | None:
@@ -84,9 +85,9 @@ class Failures:
 
     def keep(self, lab: str, case: Case, failed: Attempt, rerun: Rerun) -> Kept:
         """Shrinks and saves the test. `lab` is the master's `--lab`."""
-        shrunk = None
+        shrunk, lines_run = None, list[int]()
         if failed.violation is not None and self._is_first(failed.violation):
-            shrunk = self._shrink(lab, case, failed.violation, rerun)
+            shrunk = self._shrink(lab, case, failed.violation, rerun, lines_run)
         if shrunk is not None:
             shrunk[1].findings.insert(0, Finding(SHRUNK, _listing(case, shrunk[0])))
             case, failed = shrunk
@@ -100,10 +101,10 @@ class Failures:
             _write(f"{path}.output", [lab_model.PROMISES_ONLY, *reason])
         except OSError as error:
             said = f"the script cannot be saved in {printable(self.folder)}: {error.strerror} (--failures)"
-            return Kept([for_operator(SAVED, said)], shrunk)
+            return Kept([for_operator(SAVED, said)], shrunk, runs=len(lines_run))
         command = self.rerun_command(saved)
         said = f"saved as {printable(path)}.input; to run it: {command}"
-        return Kept([for_operator(SAVED, said)], shrunk, command)
+        return Kept([for_operator(SAVED, said)], shrunk, command, len(lines_run))
 
     def _is_first(self, violation: Violation) -> bool:
         """Shrinking is slow, so it is done once for each promise."""
@@ -113,9 +114,9 @@ class Failures:
         return is_first and self.shrink_seconds > 0
 
     def _shrink(
-        self, lab: str, whole: Case, violation: Violation, rerun: Rerun
+        self, lab: str, whole: Case, violation: Violation, rerun: Rerun, lines_run: list[int]
     ) -> tuple[Case, Attempt] | None:
-        lines_run: list[int] = []
+        """`lines_run` gets the length of each script that is tried."""
 
         def case_of(lines: list[str], seed: int | None) -> Case:
             return replace(whole, script="\n".join(lines) + "\n", expected=lab_model.PROMISES_ONLY, seed=seed)

@@ -5,8 +5,10 @@ docs/lab/grading.md describes the fields and the kinds, which the JSON report pu
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
+
+from ovid_grader.judge.cause import Cause
 
 # Why a submission was not built, or a run did not reach its end.
 BUILD_FAILED, LIMIT, KILLED, SILENCE = "build_failed", "limit", "killed", "silence"
@@ -21,7 +23,7 @@ SANITIZER, SLOWED = "sanitizer", "slowed"
 PASSED_ON_LINUX = "passed_on_linux"
 # Help with debugging.
 STANDARD_ERROR, NOTE, SHRUNK, SAVED, TRACE, REPEAT = "stderr", "note", "shrunk", "saved", "trace", "repeat"
-STANDARD_OUTPUT, BREAKPOINT, ROUNDS = "stdout", "breakpoint", "rounds"
+STANDARD_OUTPUT, BREAKPOINT, ROUNDS, CAUSE = "stdout", "breakpoint", "rounds", "cause"
 # A check that one test did not get.
 REAL_TIME, UNSEARCHED, ENDED_EARLY = "real_time", "unsearched", "ended_early"
 # Caveats about a whole run.
@@ -54,6 +56,12 @@ class Finding:
     line: int | None = None  # of the script
     audience: Audience = Audience.STUDENT
     promise: str | None = None  # the name of a broken promise
+    cause: Cause | None = field(default=None, compare=False)  # the data behind a finding of the kind CAUSE
+
+    @staticmethod
+    def of_cause(cause: Cause) -> Finding:
+        """The finding that tells a cause."""
+        return Finding(CAUSE, cause.text(), cause=cause)
 
     @property
     def prevents_verdict(self) -> bool:

@@ -47,13 +47,13 @@ def count(events: Events) -> int:
     return max((event["number"] for event in events if event["event"] == report.LAST_HOLD), default=0)
 
 
-def limited(lines: list[str], holds: int) -> list[str]:
+def limited(lines: list[str], holds: int, keeps_collisions: bool = False) -> list[str]:
     """The script with only so many holds. Its run is the same until the next one would begin."""
     place = _place(lines)
     if place is None:
         return lines
     line = " ".join([*lines[place].split()[:3], str(holds)])
-    return [*lines[:place], *[line] * (holds > 0), *lines[place + 1 :]]
+    return [*lines[:place], *[line] * (holds > 0 or keeps_collisions), *lines[place + 1 :]]
 
 
 def unlimited(case: Case) -> Case:
@@ -79,15 +79,9 @@ def fewest(lines: list[str], failing_run: Callable[[list[str]], Events | None]) 
 
 
 def explain(events: Events) -> list[Finding]:
-    """What a failed run shows about the servers' threads."""
+    """The deadlocks of a failed run."""
     texts = [f"server {each['server']} {each['text']}" for each in events if each["event"] == report.DEADLOCK]
-    del texts[DEADLOCKS_MAX:]
-    for event in events:
-        if event["event"] == report.LAST_HOLD and event["is_at_limit"]:
-            texts.append(
-                f"look for a race at the script's last hold: on server {event['server']}, {event['text']}"
-            )
-    return notes(*(printable(text, keep="\n") for text in texts))
+    return notes(*(printable(text, keep="\n") for text in texts[:DEADLOCKS_MAX]))
 
 
 def gaps(events: Events) -> list[Finding]:

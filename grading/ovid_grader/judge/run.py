@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import concurrent.futures
 import dataclasses
+import os
 import statistics
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from ovid_grader.judge import decision, silence
+from ovid_grader.judge.cause import Cause
 from ovid_grader.judge.checks import CORRECT, NOT_RUN, WRONG, Check, Checks
 from ovid_grader.judge.decision import Outcome, Runs, Step
 from ovid_grader.judge.failures import Kept
@@ -31,19 +34,21 @@ from ovid_grader.judge.marks import mark_attempt
 from ovid_grader.judge.script_run import ScriptTester
 from ovid_grader.judge.system_calls import CallDiagnosis
 from ovid_grader.judge.system_run import SystemTester
-from ovid_grader.judge.tester import LAB_PACE, Attempt, Tester
+from ovid_grader.judge.tester import FIRST_CAUSES, LAB_PACE, NO_CAUSES, Attempt, Tester
 from ovid_grader.judge.verdict import INTERRUPTION
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.lab_folder import ScriptLab
-from ovid_grader.lab.lab_model import GENERATED
+from ovid_grader.lab.lab_model import GENERATED, PROMISES_ONLY
 from ovid_grader.lab.maelstrom_lab import MaelstromLab
 from ovid_grader.lab.suite_listing import OVERALL
 from ovid_grader.lab.system_lab import SystemLab
+from ovid_master.system.text import encode
 
 __all__ = ["CORRECT", "NOT_RUN", "TESTERS", "WRONG", "Result", "Runner", "merge"]
 
 # The tester of each kind of lab.
 TESTERS = {ScriptLab: ScriptTester, MaelstromLab: MaelstromTester, SystemLab: SystemTester}
+PASSING = "passing"
 
 
 @dataclass
@@ -103,7 +108,8 @@ class Runner:
     left: int = 0  # tests that have not ended
     over: Finding | None = None  # why no further test runs
     trial: tuple[str, str] | None = None  # for servers that seem never to answer
-    generated: list[str] = field(default_factory=list)  # the names of the generated tests, in order
+    order: list[Case] = field(default_factory=list)  # in which the tests begin, if not as `grade_all` gets them
+    _has_cause: set[bool] = field(default_factory=set)  # whether a written and a generated test have got one
 
     def __post_init__(self) -> None:
         self.submission, self.settings = self.tester.submission, self.tester.settings
@@ -315,7 +321,7 @@ class Runner:
         traces, kept = self.settings.traces, Kept([])
         run_hash = result.checks.hash
         if not case.is_hidden and not case.path and first.heard:
-            self._wait_for_earlier_seeds(case)
+            self._wait_for_earlier(result.case)
             kept = self.tester.keep(case, shown if shown.violation else first)
         if kept.shrunk is not None:
             # Line numbers, times and logs now refer to the shorter script.
@@ -328,6 +334,8 @@ class Runner:
                 result.checks.hash = shown.virtual.fingerprint
         try:
             result.failed = case
+            if cause := self._cause(result.case, shown, kept):
+                result.findings[:0] = [Finding.of_cause(cause), *self._passing(result.case, cause, shown)]
             if case.is_hidden:
                 text = "no trace or script of a hidden test is saved without --show-hidden"
                 result.findings += [for_operator(NOTE, text)] if traces or not case.path else []
@@ -356,11 +364,34 @@ class Runner:
         is_in_vain = result.verdict != WRONG and self.tester.has_search(result.case)
         return saved or self.settings.repeat_command(result.case) + " --search 0" * is_in_vain
 
-    def _wait_for_earlier_seeds(self, case: Case) -> None:
-        """Only the first failure of each promise is shrunk. In virtual time, that must be the same one in every run."""
-        while case.seed is not None and self.running.intersection(
-            self.generated[: self.generated.index(case.name)]
-        ):
+    def _cause(self, test: Case, failed: Attempt, kept: Kept) -> Cause | None:
+        """Experiments cost runs, so a badly broken submission gets only two causes."""
+        if self.settings.causes == NO_CAUSES or test.is_hidden or failed.case is None or failed.is_unrepeatable:
+            return None
+        if self.settings.causes == FIRST_CAUSES:
+            kind = test.name.startswith(GENERATED)
+            self._wait_for_earlier(test, lambda: kind in self._has_cause)
+            if kind in self._has_cause:
+                return None
+            self._has_cause.add(kind)
+        return self.tester.find_cause(failed, kept.runs)
+
+    def _passing(self, test: Case, cause: Cause, failed: Attempt) -> list[Finding]:
+        """Puts the nearest passing script among the files of the test, as a test of its own."""
+        if not (self.settings.runs and failed.traces and failed.case and cause.passing_script):
+            return []
+        Path(failed.traces, f"{PASSING}.input").write_bytes(encode(cause.passing_script))
+        Path(failed.traces, f"{PASSING}.output").write_text(f"{PROMISES_ONLY}\n")
+        folder = os.path.join(self.settings.runs.path, test.name)
+        command = self.settings.repeat_command(dataclasses.replace(failed.case, name=PASSING), folder)
+        return [for_operator(REPEAT, f"  The nearest script that passes:\n    {command}")]
+
+    def _wait_for_earlier(self, test: Case, is_in_vain: Callable[[], bool] = lambda: False) -> None:
+        """Only a first failure is shrunk or gets a cause. In virtual time, it must be the same one in every run."""
+        kind = test.name.startswith(GENERATED)
+        names = [each.name for each in self.order if each.name.startswith(GENERATED) == kind]
+        earlier = names[: names.index(test.name)]
+        while test.seed is not None and self.running.intersection(earlier) and not is_in_vain():
             time.sleep(0.05)
 
     @staticmethod
@@ -423,9 +454,8 @@ class Runner:
         total = self.left = len(cases) * self.settings.repeat
         pool = concurrent.futures.ThreadPoolExecutor(self.settings.jobs)
         futures = {}
-        self.generated = [
-            case.name for case in cases if case.name.startswith(GENERATED) and not case.is_hidden
-        ]
+        self.order = sorted(self.order or cases, key=lambda case: case.is_hidden)
+        places = {case.name: place for place, case in enumerate(self.order)}
         try:
             # Hidden tests run last. Without namespaces, a submission could save a hidden script in /tmp and print
             # it during a visible test.
@@ -434,7 +464,7 @@ class Runner:
                 for repetition in range(self.settings.repeat)
                 for number, case in enumerate(cases)
             ]
-            for number, repetition, case in sorted(runs, key=lambda run: run[2].is_hidden):
+            for number, repetition, case in sorted(runs, key=lambda run: (run[2].is_hidden, run[1], places[run[2].name])):
                 futures[pool.submit(self._grade_unless_failed, case)] = number, repetition
             waiting = set(futures)
             while waiting:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 from ovid_grader.judge import (
     duration,
@@ -21,6 +22,7 @@ from ovid_grader.judge import (
     traces,
     verdict,
 )
+from ovid_grader.judge.cause import Cause
 from ovid_grader.judge.findings import (
     BREAKPOINT,
     BROKEN_PROMISE,
@@ -32,9 +34,11 @@ from ovid_grader.judge.findings import (
     Finding,
     notes,
 )
+from ovid_grader.judge.script_cause import Inquiry
 from ovid_grader.judge.sessions import Sessions
+from ovid_grader.judge.sources import Sources
 from ovid_grader.judge.submission import Submission
-from ovid_grader.judge.tester import LAB_PACE, NO_VISIT, Attempt, Search, Settings, Tester, Visit
+from ovid_grader.judge.tester import LAB_PACE, NO_CAUSES, NO_VISIT, Attempt, Search, Settings, Tester, Visit
 from ovid_grader.lab import comparison, history, lab_model
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import History, Violation
@@ -171,6 +175,7 @@ class ScriptTester(Tester):
         is_traced: bool,
         logs_calls: bool = False,
         visit: Visit = NO_VISIT,
+        trail: Sequence[float] = (),
     ) -> Attempt:
         logs_calls |= is_traced and self.wants_call_log(case)
         needs = self.lab.survey(case)
@@ -186,6 +191,7 @@ class ScriptTester(Tester):
         limits = replace(self.settings.limits, seconds=limit_seconds or self._limit_seconds(case))
         # The master looks for deadlocks in a traced run, even if only the model sees a failure.
         needs_trace = logs_calls or holds.has_holds(case) or rounds.has_rounds(case.script)
+        needs_trace |= self.settings.causes != NO_CAUSES and case.seed is not None
         traces_to = self.new_trace_folder(needs_trace) if is_traced else None
         with self._ports(case, relay) as held:
             if held:
@@ -193,6 +199,7 @@ class ScriptTester(Tester):
             longer, arguments = self._master_call(case, pace, relay, limits)
             arguments += ["--syscall-log"] * logs_calls + visit.flags.words()
             arguments += ["--unattended"] * visit.flags.is_interactive
+            arguments += [f"--trail={seconds:.6f}" for seconds in trail]
             self._sessions.make_room()
             finished = self.submission.run(
                 visit.limits(longer), arguments, case.script, traces_to, relay, visit.console
@@ -282,23 +289,35 @@ class ScriptTester(Tester):
 
     def keep(self, case: Case, failed: Attempt) -> failures.Kept:
         """Shrinks the script and saves it as an ordinary test."""
+        if self.settings.failures is None:
+            return failures.Kept([])
+        return self.settings.failures.keep(self.lab.for_master, case, failed, partial(self._rerun, failed))
 
-        def rerun(shorter: Case, is_slow: bool, is_traced: bool) -> Attempt:
-            return self._worst(shorter, lambda each: run_once(each, is_slow, is_traced))
+    def find_cause(self, failed: Attempt, shrinking_runs: int) -> Cause | None:
+        """Varies the script."""
+        inquiry = Inquiry(
+            labs.find(self.lab.for_master),
+            failed,
+            lambda changed: self._rerun(failed, changed, True, False),
+            lambda known, times: self._in_new_sandbox(known, LAB_PACE, None, False, trail=times),
+            Sources(self.submission.built),
+        )
+        return inquiry.cause(shrinking_runs)
 
-        def run_once(shorter: Case, is_slow: bool, is_traced: bool) -> Attempt:
+    def _rerun(self, failed: Attempt, changed: Case, is_slow: bool, is_traced: bool) -> Attempt:
+        """Runs a variation of a script that has failed."""
+
+        def run_once(case: Case) -> Attempt:
             if self.submission.sandboxes.stopping.is_set():
                 return Attempt(False, 0.0, [], interrupted=True)
             # A part of a script that takes much longer than the whole is waiting for an answer in vain.
             limit_seconds = None if is_slow else 1.5 * failed.seconds + 3
             # Only the traced run of the shortest script is reported, so the others may fail in a session.
-            shared = None if is_traced else self._in_session(shorter, limit_seconds, False)
+            shared = None if is_traced else self._in_session(case, limit_seconds, False)
             pace = LAB_PACE if is_slow else self.settings.pace
-            return shared or self._in_new_sandbox(shorter, pace, limit_seconds, is_traced)
+            return shared or self._in_new_sandbox(case, pace, limit_seconds, is_traced)
 
-        if self.settings.failures is None:
-            return failures.Kept([])
-        return self.settings.failures.keep(self.lab.for_master, case, failed, rerun)
+        return self._worst(changed, run_once)
 
     def _judge(
         self,

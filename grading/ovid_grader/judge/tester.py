@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from ovid_grader.judge.cause import Cause
 from ovid_grader.judge.checks import Check
 from ovid_grader.judge.failures import Failures, Kept
 from ovid_grader.judge.findings import (
@@ -35,6 +36,8 @@ from ovid_master.system.debug_flags import DebugFlags
 from ovid_master.system.text import printable
 
 LAB_PACE, READY_PACE = "lab", "ready"
+# The first failures are the first of the written tests, and the first of the generated ones.
+NO_CAUSES, FIRST_CAUSES, ALL_CAUSES = "none", "first", "all"
 # A person may take days, and the copies of a run for a shell or for going backwards take memory.
 VISIT_SECONDS, VISIT_MEMORY_FACTOR = 1e6, 4
 
@@ -50,7 +53,8 @@ class Settings:
     repeat: int = 1
     hide_expected: bool = False
     one_pace: bool = False
-    repeat_command: Callable[[Case], str] = lambda case: ""
+    # Its optional second argument is the folder of a test that is not the lab's.
+    repeat_command: Callable[..., str] = lambda *_: ""
     traces: Traces | None = None
     run_seconds_max: float | None = None  # for all tests together, from the call of `grade_all` on
     model: lab_model.Model | None = None
@@ -65,6 +69,7 @@ class Settings:
     sanitizers_count: bool = False  # whether a report of a race detector or a sanitizer fails a test
     fails_fast: bool = False  # whether no test starts after a wrong one
     logs_calls: bool = False  # whether the files of a test include its system calls
+    causes: str = NO_CAUSES  # which failures get one
 
     def seed_of(self, case: Case, repetition: int) -> int | None:
         """The seed of one run of a test, or None for real time. `--failed` gives tests their own seeds."""
@@ -250,3 +255,7 @@ class Tester(ABC):
     def keep(self, case: Case, failed: Attempt) -> Kept:
         """Shrinks and saves a generated test that has failed."""
         return Kept([])
+
+    def find_cause(self, failed: Attempt, shrinking_runs: int) -> Cause | None:
+        """Experiments on a run of a visible test that has failed in virtual time."""
+        return None

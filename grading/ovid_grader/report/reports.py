@@ -454,6 +454,7 @@ def json_report(summary: Summary) -> str:
                     "wrong_runs": result.wrong_runs,
                     "explanation": clean(render(result.findings)),
                     "findings": _findings(result.findings),
+                    "cause": _cause(result.findings),
                     "output": clean(result.came),
                     "checks": {**asdict(result.checks), "cause": clean(result.checks.cause)},
                     "failed_run": _failed_run(result),
@@ -471,6 +472,12 @@ def _failed_run(result: Result) -> dict[str, object] | None:
         return None
     script = case.script.encode(errors="replace").decode() if is_generated(case) else None
     return {"seed": case.seed, "script": script}
+
+
+def _cause(findings: list[Finding]) -> object:
+    """Bytes that were not UTF-8 are lone surrogates in its texts."""
+    cause = next((asdict(finding.cause) for finding in findings if finding.cause), None)
+    return json.loads(json.dumps(cause, ensure_ascii=False).encode(errors="replace"))
 
 
 def _findings(findings: list[Finding]) -> list[dict[str, object]]:

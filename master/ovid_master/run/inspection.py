@@ -36,6 +36,13 @@ def report_failed_calls(grid: Grid, server: Server) -> None:
         grid.out.note("\n    | ".join(["its last failed system calls:", *calls]), server.id)
 
 
+def report_trail(grid: Grid) -> None:
+    """At the end of a run with `--trail`, records the lines of code that each step has run."""
+    virtual = grid.network.virtual
+    if virtual is not None and virtual.has_trail:
+        grid.out.event(report.TRAIL, steps=virtual.engine.ask("end_trail"))
+
+
 def report_threads(grid: Grid) -> None:
     """At the end of a run, tells of the last hold of a thread, and of threads that are blocked on locks."""
     virtual, out = grid.network.virtual, grid.out
@@ -43,11 +50,8 @@ def report_threads(grid: Grid) -> None:
         return
     last = virtual.engine.ask("last_hold") if virtual.is_preempted else None
     if last:
-        server, number = last["host"], last["number"]
-        text, is_at_limit = f"at {last['at_us'] / 1e6:.6f} s, {last['text']}", number == virtual.holds_max
-        out.event(report.LAST_HOLD, server=server, number=number, text=text, is_at_limit=is_at_limit)
-        if is_at_limit:
-            out.note(f"the last hold: {text}", server)
+        began = last["at_us"] / 1e6
+        out.event(report.LAST_HOLD, server=last["host"], number=last["number"], began=began, text=last["text"])
     # The search traces a script again when it has failed.
     if out.problem_count or (last and out.capture):
         found = virtual.engine.ask("deadlocks") or []

@@ -81,8 +81,8 @@ class VirtualTime(Clock):
         self.on_stop: Callable[[], None] | None = None
         # Whether the servers' system calls go to a file in the folder of the trace. Set it before `attach`.
         self.logs_calls = False
+        self.has_trail = False
         self.is_preempted = False
-        self.holds_max: int | None = None
         self.is_hold_awaited = False
         # The server whose step has ended a wait of the quorum schedule, and its number of steps in that wait.
         self.quorum_step: tuple[int, int] | None = None
@@ -115,13 +115,18 @@ class VirtualTime(Clock):
         """Lets later runs continue from here."""
         self.engine.tell("save")
 
+    def begin_trail(self, renewals: list[float]) -> None:
+        """Lists the lines of code that the servers run, and lists them anew from each of these times on."""
+        self.has_trail = True
+        self.engine.tell("begin_trail", renewals_us=[round(each * SECOND_US) for each in renewals])
+
     def set_paused(self, server: int, is_paused: bool) -> None:
         """A paused server gets no steps."""
         self.engine.tell("pause", host=server, is_paused=is_paused)
 
     def preempt(self, longest_ms: int, seed: int, holds_max: int | None = None) -> None:
         """From now on, holds the servers' threads between their system calls."""
-        self.is_preempted, self.holds_max = True, holds_max
+        self.is_preempted = True
         self.engine.tell("preempt", longest_us=longest_ms * 1000, seed=seed, holds_max=holds_max)
 
     def await_hold(self, server: int, is_awaited: bool) -> None:

@@ -99,6 +99,8 @@ const SCRIPTS: &[&str] = &[
     include_str!("page/stop.js"),
     include_str!("page/panel.js"),
     include_str!("page/verdict.js"),
+    include_str!("page/address.js"),
+    include_str!("page/focus.js"),
     include_str!("page/main.js"),
 ];
 #[cfg(feature = "tester")]

@@ -13,6 +13,7 @@ mod look;
 mod snapshot;
 mod stacks;
 mod stop;
+mod trail;
 
 use std::cell::{RefCell, RefMut};
 use std::io;
@@ -36,6 +37,7 @@ use self::incidents::Incidents;
 pub use self::look::{Look, NamedHost, Sight};
 pub use self::snapshot::Snapshot;
 use self::stop::Stop;
+use self::trail::Trail;
 use crate::call_log::CallLog;
 use crate::network::{Interface, Network};
 use crate::numbers::{hash, whole_microseconds};
@@ -79,6 +81,7 @@ pub struct Engine {
     incidents: Incidents,
     debuggers: Debuggers,
     stop: Option<Stop>,
+    trail: Option<Trail>,
     steps: u64,
     busy_time: Duration,
     is_watching: bool,
@@ -176,6 +179,7 @@ impl Engine {
             incidents: Incidents::default(),
             debuggers: Debuggers::default(),
             stop: None,
+            trail: None,
             steps: 0,
             busy_time: Duration::ZERO,
             is_watching: false,
@@ -475,11 +479,13 @@ impl Engine {
                 format!("it woke up {steps} times in {seconds:.0} s, probably because it polls in a loop");
             return self.fail(host, Event::Failed(why));
         }
+        self.renew_trail();
         self.aim_at_collision(host);
         let process = self.running.get_mut(&host).expect("only running programs are due");
         process.steps += 1;
         process.stepper.set_hold_count(self.holds.count);
         let result = process.stepper.step(self.now.as_nanos());
+        self.extend_trail(host);
         self.conclude_step(host, result);
         self.take_held_stacks(host);
     }

@@ -112,8 +112,8 @@ impl Server {
                 self.run = None;
             }
             (request, Some(run)) => {
-                if matches!(request, Request::Console | Request::StopAt { .. }) {
-                    // What a person does cannot be repeated, and a snapshot has no stop.
+                if matches!(request, Request::Console | Request::StopAt { .. } | Request::BeginTrail { .. }) {
+                    // What a person does cannot be repeated, and a snapshot has neither a stop nor a trail.
                     run.journal.leave().map_err(io::Error::other)?;
                 }
                 let (state, steps_max) = (run.state.clone(), Rc::clone(&self.steps_max));

@@ -153,6 +153,11 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn renew_probes(&mut self) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn is_hold_awaited(&self) -> bool {
         match self.0 {}
     }

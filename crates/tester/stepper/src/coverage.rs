@@ -40,6 +40,10 @@ pub(crate) struct Table {
     /// The probes of each compiled file, by its identity.
     pub(crate) probes: SortedMap<[u64; 5], Arc<[Probe]>>,
     omissions: SortedSet<&'static str>,
+    /// The file and the number of each line.
+    names: Vec<(Arc<str>, u32)>,
+    /// See [`Coverage::with_trail`].
+    trail: Option<Vec<LineId>>,
 }
 
 #[derive(Clone, Copy)]
@@ -67,6 +71,20 @@ impl Coverage {
     /// built. Python and Java are slowed down in every run, and other programs are seldom the user's.
     pub fn new(is_thorough: bool) -> Self {
         Self { table: Arc::default(), is_thorough }
+    }
+
+    /// Measures all programs, and lists each line whenever a process reaches it for the first time since its
+    /// start or since [`Stepper::renew_probes`](crate::Stepper::renew_probes).
+    pub fn with_trail() -> Self {
+        let table = Table { trail: Some(Vec::new()), ..Table::default() };
+        Self { table: Arc::new(Mutex::new(table)), is_thorough: true }
+    }
+
+    /// The files and numbers of the lines that have been listed since the last call, in order.
+    pub fn take_trail(&self) -> Vec<(Arc<str>, u32)> {
+        let mut table = self.lock();
+        let trail = table.trail.as_mut().map(std::mem::take).unwrap_or_default();
+        trail.into_iter().map(|LineId(id)| table.names[id as usize].clone()).collect()
     }
 
     /// Measures the programs that the calling thread starts during `work`, as the run with this number. A
@@ -122,12 +140,17 @@ impl Run {
     pub(crate) fn load(&self, table: &mut Table, LineId(id): LineId) -> bool {
         let (loaded, reached) = &mut table.firsts[id as usize];
         *loaded = self.number.min(*loaded);
-        *reached > self.number
+        *reached > self.number || table.trail.is_some()
     }
 
     /// Returns whether it is news.
     pub(crate) fn reach(&self, LineId(id): LineId) -> bool {
-        let reached = &mut self.table().firsts[id as usize].1;
+        let mut table = self.table();
+        if let Some(trail) = &mut table.trail {
+            trail.push(LineId(id));
+            return true;
+        }
+        let reached = &mut table.firsts[id as usize].1;
         std::mem::replace(reached, self.number.min(*reached)) > self.number
     }
 
@@ -147,7 +170,9 @@ impl Table {
             return None;
         };
         self.firsts.push((u64::MAX, u64::MAX));
-        self.files.entry(file.into()).or_default().insert(number, id);
+        let file: Arc<str> = file.into();
+        self.names.push((Arc::clone(&file), number));
+        self.files.entry(file).or_default().insert(number, id);
         Some(id)
     }
 }

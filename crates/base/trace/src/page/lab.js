@@ -9,6 +9,8 @@ const TOPICS = {
   problem: { headline: "reports a problem", mark: "!", look: "odd", label: "" },
   omitted: { headline: "omits part of the run", mark: "…", look: "calm", label: "" },
   retried: { headline: "fails a try, and passes later", mark: "!", look: "odd", label: "A try fails at " },
+  interrupted: { headline: "The run was interrupted here", mark: "■", look: "calm", label: "The run was interrupted at " },
+  undecided: { headline: "The run has no verdict", mark: "?", look: "odd", label: "The run has no verdict, after " },
   failed: { headline: "The test fails here", mark: "✗", look: "failed", label: "The test fails at " },
 };
 /** Matches stack traces on standard error, which are listed under "What went wrong". */
@@ -36,8 +38,12 @@ const clientRows = master < 0 ? [] : model.servers.filter((name) => /^(n\d+-clie
 /** Such a trace has one note for each fault, so its partitions, crashes and pauses need no entries of their own. */
 const isSystem = clientRows.length > 0;
 const isPlannedFault = (event) => topicOf.get(event) === "fault" && / \(fault \d+\)$/.test(model.text[event]);
-/** The event that is selected when the page opens, or -1 if nothing failed. */
-const failure = [...topicOf].find(([, topic]) => ["failed", "retried"].includes(topic))?.[0] ?? -1;
+/** The topics of the notes that say how a run has ended. */
+const ENDINGS = ["failed", "retried", "interrupted", "undecided"];
+/** The event that is selected when the page opens, or -1 if the run has simply passed. */
+const failure = [...topicOf].find(([, topic]) => ENDINGS.includes(topic))?.[0] ?? -1;
+/** The words that its explanation quotes. */
+const quotedWords = [...(model.text[failure] ?? "").replace(/.*/, "").matchAll(/`([^`]+)`/g)].map((match) => match[1]);
 
 /** The headline of an event with a topic or in the master's row; undefined for all others. */
 function labHeadline(event) {
@@ -71,7 +77,7 @@ const evidence = [...topicOf].filter(([, topic]) => topic === "evidence").map(([
 
 /** The event that a checker's note is about. Any other event stands for itself. */
 function markedBy(note) {
-  const isMark = (event) => ["evidence", "failed", "retried"].includes(topicOf.get(event));
+  const isMark = (event) => ["evidence", ...ENDINGS].includes(topicOf.get(event));
   let event = note;
   while (isMark(event)) event = model.lines[model.server[event]][model.place[event] - 2];
   return model.at[event] === model.at[note] ? event : note;

@@ -9,6 +9,7 @@ const isDiagramHidden = () => document.body.classList.contains("story");
 
 /** Schedules a redraw for the next frame. Repeated calls are coalesced. */
 function redraw() {
+  keepAddress();
   if (isDrawingDue) return;
   isDrawingDue = true;
   requestAnimationFrame(() => {
@@ -65,6 +66,8 @@ function changeSearch() {
   search(byId("search").value);
   listing.page = 0;
   showSearch();
+  fillStory((event) => choose(event, true));
+  showDetails(choose);
   fillList(choose);
   redraw();
 }
@@ -80,6 +83,7 @@ function toggleList(isOpen = byId("list").hidden) {
   turnListToSelected();
   fillList(choose);
   scrollListToSelected();
+  keepAddress();
 }
 
 function turnList(pages) {
@@ -191,11 +195,12 @@ const PAGE_KEYS = {
   t: () => changeScale(state.scale === "time" ? "order" : "time"),
   Escape: () => choose(-1),
 };
+const STORY_KEYS = { "/": () => byId("story-search").focus() };
 
 function onKey(event) {
-  if (event.ctrlKey || event.metaKey || event.altKey || byId("help").open || isDiagramHidden()) return;
-  if (event.target.matches("input[type=search]")) return;
-  const action = (event.target === canvas && CANVAS_KEYS[event.key]) || PAGE_KEYS[event.key];
+  if (event.ctrlKey || event.metaKey || event.altKey || byId("help").open) return;
+  if (event.target.matches("input:not([type=checkbox]), select, textarea")) return;
+  const action = isDiagramHidden() ? STORY_KEYS[event.key] : (event.target === canvas && CANVAS_KEYS[event.key]) || PAGE_KEYS[event.key];
   if (!action) return;
   event.preventDefault();
   action();

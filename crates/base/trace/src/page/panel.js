@@ -3,6 +3,8 @@
 
 const PAGE_ROWS = 100;
 const STORY_MAX = 80;
+/** A trace gives the events of one microsecond different nanoseconds. */
+const SAME_MOMENT_NS = 1000;
 const listing = { page: 0, events: [] };
 
 // Summary and filters
@@ -82,12 +84,12 @@ function showSearch() {
   byId("search-next").disabled = !matches.length;
 }
 
-// The story: the "What went wrong" list, in chronological order
+// The story: the "What went wrong" list, in causal order
 
-/** Entries as {event, mark, look, text}. */
+/** Entries as {event, mark, look, text, when}. `event` is selected by a click, and `when` has the time. */
 function storyEntries() {
   const entries = [];
-  const add = (event, mark, look, text) => entries.push({ event, mark, look, text });
+  const add = (event, mark, look, text, when = event) => entries.push({ event, mark, look, text, when });
   for (const cut of isSystem ? [] : model.partitions) {
     add(cut.event, "✂", "cut", `Partition: ${captionOf(cut)}`);
     if (cut.heal >= 0) add(cut.heal, "✓", "calm", `Healed: ${captionOf(cut)}`);
@@ -100,9 +102,38 @@ function storyEntries() {
     if (span.to >= 0 && span.what === "crashed") add(span.to, "▸", "calm", `${name} starts again`);
   }
   addLosses(add);
+  addLateMessages(add);
   addLabEntries(add);
   for (const [event, what] of model.oddities) add(event, "!", "odd", `${serverWord(model.server[event])}: ${what}`);
-  return entries.sort((one, other) => model.at[one.event] - model.at[other.event] || one.event - other.event);
+  return inCausalOrder(entries.filter(({ text }) => text.toLowerCase().includes(state.query)));
+}
+
+/**
+ * Sorts entries by their events `when`. A fault is noted only once it has taken effect, so the crashes and
+ * losses just before its note come after it.
+ */
+function inCausalOrder(entries) {
+  const isFault = (event) => topicOf.get(event) === "fault" || model.type[event] === "partition";
+  const causes = entries.map(({ when }) => when).filter((event) => isFault(event) || model.type[event] === "crash");
+  const place = (event) => {
+    const isLoss = model.type[event] === "drop";
+    if (!isLoss && !["crash", "pause", "start"].includes(model.type[event])) return event;
+    const isCause = (other) => other > event && (isLoss || isFault(other)) && model.at[other] - model.at[event] <= SAME_MOMENT_NS;
+    const cause = Math.max(...causes.filter(isCause));
+    return cause < 0 ? event : place(cause) + (isLoss ? 0.5 : 0.25);
+  };
+  return entries.map((entry) => [place(entry.when), entry]).sort(([one], [other]) => one - other).map(([, entry]) => entry);
+}
+
+/** Adds the first message from each server that reaches the server of the wrong answer only after it. */
+function addLateMessages(add) {
+  const senders = new Set();
+  for (const [send, [receive]] of wrongAnswer < 0 ? [] : model.receives) {
+    if (model.server[receive] !== model.server[wrongAnswer] || !isMissed(send) || isRepeat[send] || senders.has(model.server[send])) continue;
+    senders.add(model.server[send]);
+    const way = `from ${serverName(model.server[send])} to ${serverName(model.peer[send])}`;
+    add(send, "⧗", "lost", `A message (${kindName(send)}) ${way} arrives only ${durationText(model.at[receive] - model.at[wrongAnswer])} after the wrong answer`);
+  }
 }
 
 /** Adds the lost messages of the kinds that are shown, grouped by reason and time. */
@@ -121,7 +152,10 @@ function addLosses(add) {
     }
     group.events.push(event);
   }
-  for (const group of groups) add(group.events[0], "✕", "lost", lossText(group));
+  for (const group of groups) {
+    const [send] = group.events;
+    add(send, "✕", "lost", lossText(group), model.dropped[send] < 0 ? send : model.dropped[send]);
+  }
 }
 
 function lossText({ why, events: [first, ...others] }) {
@@ -140,8 +174,8 @@ function fillStory(onSelect) {
   const entries = storyEntries();
   const list = make("ol");
   const listed = entries.filter(({ event }, number) => number < STORY_MAX || event === failure);
-  for (const { event, mark, look, text } of listed) {
-    const time = make("time", {}, timeText(model.at[event]));
+  for (const { event, mark, look, text, when } of listed) {
+    const time = make("time", {}, timeText(model.at[when]));
     const parts = [make("span", { className: `mark ${look}`, ariaHidden: "true" }, mark), time, make("span", {}, text)];
     const button = make("button", { type: "button", onclick: () => onSelect(event) }, ...parts);
     button.dataset.event = event;
@@ -149,7 +183,7 @@ function fillStory(onSelect) {
   }
   const notes = [...model.remarks];
   if (entries.length > listed.length) notes.push(`… and ${entries.length - listed.length} more.`);
-  if (!entries.length) notes.push("The trace has no crash, no partition and no lost message.");
+  if (!entries.length) notes.push(state.query ? "Nothing here matches the search." : "The trace has no crash, no partition and no lost message.");
   const said = notes.map((note) => make("p", { className: "note" }, note));
   byId("story").replaceChildren(make("h2", {}, "What went wrong"), list, ...said);
 }

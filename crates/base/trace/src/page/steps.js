@@ -155,80 +155,39 @@ function stateCell(name, { current, before }) {
   return make("td", { className: hasChanged ? "changed" : "" }, value);
 }
 
-// URLs, and view state that survives a reload
+// URLs
 
-/** Loads the run with these edits and parameters, and selects `event`. */
-function rerun(edits, event, plan = Object.fromEntries(stepping.plan)) {
+/** The path and the query of the run with these edits and parameters. */
+function addressOf(edits, plan = Object.fromEntries(stepping.plan)) {
   const query = new URLSearchParams(plan);
   if (edits.length) query.set("edits", edits.map((edit) => `${edit.id}:${edit.delay_ms ?? "drop"}`).join(","));
-  keepView();
   // Commas and colons need no escape in a query.
-  const text = query.toString().replaceAll("%2C", ",").replaceAll("%3A", ":");
-  window.location.assign(`/${encodeURIComponent(stepping.scenario)}?${text}${event >= 0 ? `#${event}` : ""}`);
+  return `/${encodeURIComponent(stepping.scenario)}?${query.toString().replaceAll("%2C", ",").replaceAll("%3A", ":")}`;
+}
+
+/** Loads that run, and selects `event`. */
+function rerun(edits, event, plan) {
+  // A run with other parameters has other events, so only the filters suit it.
+  const fragment = plan ? fragmentOfView(0).replace(/&window=[^&]*/, "") : fragmentOfView(event);
+  const address = addressOf(edits, plan);
+  const isSameRun = address === window.location.pathname + window.location.search;
+  window.location.assign(address + fragment);
+  if (isSameRun) window.location.reload();
 }
 
 /** The number of events that are visible initially. */
 const STEPS_AT_FIRST = 60;
-const VIEW_KEY = `ovid-steps-${stepping.scenario}`;
 
-function keepView() {
-  const view = {
-    theme: document.documentElement.dataset.theme,
-    scale: state.scale,
-    hiddenGroups: [...state.hiddenGroups],
-    window: [state.from, state.to],
-    isWhole: state.to - state.from >= (state.end - state.start) * 0.999,
-    showsRelations: state.showsRelations,
-    delay: byId("delay-by").value,
-  };
-  try {
-    sessionStorage.setItem(VIEW_KEY, JSON.stringify(view));
-  } catch {
-    // Without storage, the next page starts with the default view.
-  }
+function addViewParts() {
+  viewParts.causes = { read: () => [String(state.showsRelations)], write: toggleCauses };
+  viewParts.theme = { read: () => [byId("theme").textContent === "light" ? "dark" : "light"], write: () => byId("theme").click() };
+  viewParts.delay = { read: () => [byId("delay-by").value], write: ([ms]) => { if (DELAYS_MS.includes(Number(ms))) byId("delay-by").value = ms; } };
 }
 
-function restoreView() {
-  let view = null;
-  try {
-    view = JSON.parse(sessionStorage.getItem(VIEW_KEY));
-  } catch {
-    // Treat an unreadable saved view as missing.
-  }
-  state.showsRelations = view?.showsRelations ?? false;
-  byId("causes").checked = state.showsRelations;
-  // Zoom in on a long run, so that it is readable.
-  if (shown.sorted.length > 1.5 * STEPS_AT_FIRST) setWindow(state.start, state.start + STEPS_AT_FIRST);
-  if (!view) return;
-  if (view.theme && view.theme !== document.documentElement.dataset.theme) {
-    document.documentElement.dataset.theme = view.theme === "dark" ? "light" : "dark";
-    byId("theme").click();
-  }
-  byId("delay-by").value = view.delay;
-  change(() => {
-    state.scale = view.scale;
-    state.hiddenGroups = new Set(view.hiddenGroups);
-  });
-  if (view.isWhole) fit();
-  else setWindow(...view.window);
-}
-
-/** Selects the event in the URL's fragment, or else the first step. */
-function openAddress() {
-  const event = Number.parseInt(window.location.hash.slice(1), 10);
-  if (event >= 0) choose(Math.min(event, model.count - 1));
-  else goToFirst();
-}
-
-function follow(event) {
+function follow() {
   showWhere();
   showStates();
   showFates();
-  try {
-    window.history.replaceState(null, "", event >= 0 ? `#${event}` : window.location.pathname + window.location.search);
-  } catch {
-    // Browsers rate-limit this call. A later step updates the URL again.
-  }
 }
 
 function startSteps() {
@@ -239,7 +198,9 @@ function startSteps() {
   Object.assign(CANVAS_KEYS, { ArrowRight: () => go(1), ArrowLeft: () => go(-1), Home: goToFirst, End: goToLast });
   Object.assign(PAGE_KEYS, { ArrowRight: () => go(1), ArrowLeft: () => go(-1), Home: goToFirst, End: goToLast, c: toggleCauses });
   Object.assign(PAGE_KEYS, { x: () => dropNext(), d: () => delayNext(), u: () => undoLast() });
-  restoreView();
-  openAddress();
-  window.addEventListener("hashchange", openAddress);
+  addViewParts();
+  state.showsRelations = false;
+  // Zoom in on a long run, so that it is readable.
+  if (shown.sorted.length > 1.5 * STEPS_AT_FIRST) setWindow(state.start, state.start + STEPS_AT_FIRST);
+  goToFirst();
 }

@@ -26,8 +26,13 @@ function stopCommand(event) {
 }
 
 function stopOffer(event) {
-  const command = make("div", { id: "stop-command", className: "contents", tabIndex: 0 }, stopCommand(event));
-  const button = make("button", { id: "stop-copy", type: "button", ariaLive: "polite" }, "copy");
+  return copyOffer("stop", "Stop the run here", stopCommand(event));
+}
+
+/** A command with a button that copies it. */
+function copyOffer(id, heading, text) {
+  const command = make("div", { id: `${id}-command`, className: "contents command", tabIndex: 0 }, text);
+  const button = make("button", { id: `${id}-copy`, type: "button", ariaLive: "polite" }, "copy");
   button.addEventListener("click", async () => {
     getSelection().selectAllChildren(command);
     try {
@@ -38,5 +43,5 @@ function stopOffer(event) {
       button.textContent = "press Ctrl-C";
     }
   });
-  return make("div", { id: "stop" }, make("div", { className: "head steps" }, "Stop the run here", button), command);
+  return make("div", { id, className: "offer" }, make("div", { className: "head steps" }, heading, button), command);
 }

@@ -71,7 +71,7 @@ function failureSection({ host, at, wrong, last, blocked }) {
   if (wrong) parts.push(requestCard(wrong));
   if (last) parts.push(remark(`The last request ${last.client === host ? "of" : "to"} ${serverName(host)} before the failure succeeded:`), requestCard(last));
   if (!parts.length) parts.push(remark("No request failed before this."));
-  const heading = topicOf.get(failure) === "failed" ? "The test fails at " : "A try fails, and a later one passes, at ";
+  const heading = topicOf.get(failure) === "retried" ? "A try fails, and a later one passes, at " : TOPICS[topicOf.get(failure)].label;
   const place = linkButton(`${timeText(at)}: ${shorten(model.text[failure], 90)}`, () => showInDiagram(failure));
   return make("section", { id: "failure" }, make("h2", {}, heading, place), ...parts);
 }
@@ -98,14 +98,15 @@ function troubleSection(shownAbove) {
   return section("trouble", shownAbove ? "Other requests with a failure" : "Requests with a failure", ...cards, more);
 }
 
-function faultSection() {
+function faultSection(query = "") {
   const exits = outages.filter((outage) => outage.what === "crashed" && !outage.fault);
   const restarts = model.spans.filter((span) => span.what === "crashed" && span.to >= 0 && !isTestRow(span.server));
-  const entries = [
+  const all = [
     ...faults,
     ...exits.map(({ event, host }) => ({ event, text: `${serverName(host)} exits`, isAction: true })),
     ...restarts.map(({ to, server }) => ({ event: to, text: `${serverName(server)} starts again` })),
-  ].sort((one, other) => one.event - other.event);
+  ];
+  const entries = inCausalOrder(all.filter(({ text }) => text.toLowerCase().includes(query)).map((entry) => ({ ...entry, when: entry.event })));
   const rows = entries.slice(0, FAULTS_MAX).map(({ event, text, isAction, hits }) => {
     const words = make("span", { className: isAction ? "action" : "soft" }, shorten(text, 200));
     if (hits?.size) {
@@ -116,7 +117,7 @@ function faultSection() {
     return make("li", {}, linkButton(timeText(model.at[event]), () => showInDiagram(event)), words);
   });
   if (entries.length > rows.length) rows.push(make("li", {}, "…", make("span", {}, `${entries.length - rows.length} more are in log.txt`)));
-  return section("faults", "Faults", rows.length ? make("ol", {}, ...rows) : make("p", { className: "soft" }, "The run has none."));
+  return section("faults", "Faults", rows.length ? make("ol", {}, ...rows) : make("p", { className: "soft" }, all.length ? "None matches the search." : "The run has none."));
 }
 
 function routeSection() {
@@ -151,20 +152,37 @@ function fillRequests(heading, listed, first) {
   const turn = (text, ariaLabel, to, disabled) =>
     make("button", { type: "button", ariaLabel, disabled, onclick: () => fillRequests(heading, listed, to) }, text);
   const tools = make("span", { className: "group" },
-    listed === roots ? "" : linkButton("show all", () => listRequests("All requests", roots)),
+    listed === roots ? "" : linkButton("show all", () => searchStory("")),
     turn("‹", "Previous page", first - REQUESTS_PER_PAGE, first === 0),
-    `${first + 1}–${end} of ${listed.length.toLocaleString("en")}`,
+    `${Math.min(first + 1, end)}–${end} of ${listed.length.toLocaleString("en")}`,
     turn("›", "Next page", end, end === listed.length));
   const head = make("div", { className: "head" }, make("h2", {}, heading), tools);
   byId("requests").replaceChildren(head, ...listed.slice(first, end).map(foldedRequest));
+}
+
+/** Leaves only the requests and the faults that have a text. The calls and the output of a request count. */
+function searchStory(text) {
+  const query = text.trim().toLowerCase();
+  const wordsOf = (call) => [serverName(call.client), serverName(call.server), call.request, resultOf(call), ...call.output.map(({ event }) => model.text[event])];
+  const matches = (root) => (root.haystack ??= treeOf(root).flatMap(wordsOf).join("\n").toLowerCase()).includes(query);
+  byId("story-search").value = text;
+  byId("application").classList.toggle("searched", Boolean(query));
+  byId("faults").replaceWith(faultSection(query));
+  fillRequests(query ? "Requests that match" : "All requests", query ? roots.filter(matches) : roots, 0);
+  keepAddress();
 }
 
 function startStory() {
   const tab = (name, isStory) =>
     make("button", { type: "button", role: "radio", id: `show-${name}`, onclick: () => showStory(isStory) }, name);
   const tabs = make("div", { id: "views", className: "switch", role: "radiogroup", ariaLabel: "View" }, tab("story", true), tab("diagram", false));
-  byId("theme").before(tabs);
-  const found = failure >= 0 ? suspects() : null;
+  const field = make("input", { id: "story-search", type: "search", ariaLabel: "Search the story", placeholder: "Search requests, output, faults  ( / )" });
+  field.addEventListener("input", () => searchStory(field.value));
+  byId("theme").before(field, tabs);
+  viewParts.view = { read: () => [isDiagramHidden() ? "story" : "diagram"], write: ([name]) => showStory(name === "story") };
+  viewParts.find = { read: () => [field.value], write: ([text = ""]) => searchStory(text) };
+  // The last requests before an interruption are no suspects.
+  const found = failure >= 0 && topicOf.get(failure) !== "interrupted" ? suspects() : null;
   const omissions = [...topicOf].filter(([, topic]) => topic === "omitted").map(([event]) => model.text[event]);
   const notes = [
     "A call is shown under a request that its sender was serving at the time, so background work can appear there too.",

@@ -19,8 +19,7 @@ function openAtFailure() {
     return;
   }
   if (!evidence.length) return;
-  const words = [...explanation.matchAll(/`([^`]+)`/g)].map((match) => match[1]);
-  const mention = shown.sorted.find((event) => words.some((word) => model.text[event].includes(word))) ?? failure;
+  const mention = shown.sorted.find((event) => quotedWords.some((word) => model.text[event].includes(word))) ?? failure;
   const from = Math.min(shown.position[mention], shown.position[evidence[0]]) - LEAD_IN_EVENTS;
   setWindow(from, Math.min(shown.position[failure] + 4, from + OPENING_EVENTS_MAX));
 }

@@ -67,12 +67,24 @@ const shown = {
 /** For each event of the evidence, how all events are related to it. */
 const evidenceRelations = evidence.map(relationsTo);
 
+/** The wrong answer, or -1. A missing answer has no causal past, so only a wrong one narrows the view. */
+const wrongAnswer = model.type[evidence.at(-1)] === "answer" ? evidence.at(-1) : -1;
+
+/**
+ * Whether the wrong answer may have needed a message that is not in its causal past: one that was sent before
+ * it, and either was for its server or has a word that the explanation quotes.
+ */
+function isMissed(send) {
+  if (wrongAnswer < 0 || model.type[send] !== "send" || model.at[send] > model.at[wrongAnswer]) return false;
+  if (model.receives.get(send)?.some((receive) => evidenceRelations.at(-1)[receive] === PAST)) return false;
+  return model.peer[send] === model.server[wrongAnswer] || quotedWords.some((word) => model.text[send].includes(word));
+}
+
 const groupOf = model.type.map((type, event) => {
   if (isRepeat[event]) return "repeat";
   if (topicOf.get(event) === "state") return "state";
-  // A missing answer has no causal past, so only the evidence of a wrong answer narrows the view.
   const isAside = evidenceRelations.every((relations) => relations[event] !== PAST);
-  if (model.kind[event] >= 0 && model.type[evidence.at(-1)] === "answer" && isAside) return "aside";
+  if (model.kind[event] >= 0 && wrongAnswer >= 0 && isAside && !isMissed(model.cause[event] < 0 ? event : model.cause[event])) return "aside";
   if (model.kind[event] >= 0) return `kind:${kindName(event)}`;
   if (topicOf.get(event) === "stderr") return "stderr";
   return GROUPS.find((group) => group.types.includes(type)).name;

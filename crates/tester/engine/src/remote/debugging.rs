@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 
+use ovid_agent::time::Time;
 use serde_json::{Value, json};
 
 use super::messages::{Exec, Request};
@@ -29,6 +30,18 @@ pub(super) fn answer(engine: &mut Engine, request: &Request) -> Option<Value> {
             json!({"agent": agent.map(|it| it.to_string()), "used": was_used, "failure": failure})
         }
         Request::StopAt { moment } => stop_at(engine, moment).err().into(),
+        Request::BeginTrail { renewals_us } => {
+            let times = renewals_us.iter().map(|it| Time::from_nanos(it.saturating_mul(1000)));
+            engine.begin_trail(times.collect());
+            Value::Null
+        }
+        Request::EndTrail => engine.end_trail().map_or(Value::Null, |steps| {
+            let steps = steps.iter().map(|(at, host, lines)| {
+                let lines: Vec<_> = lines.iter().map(|(file, number)| (&**file, number)).collect();
+                json!([at.as_nanos() / 1000, host, lines])
+            });
+            steps.collect()
+        }),
         Request::StopAtEnd => engine.stop_at_end().err().into(),
         Request::Look { hosts, folder, writes_cores, commands, shell } => {
             let named = |&number| NamedHost { number, name: format!("server {number}"), is_server: true };

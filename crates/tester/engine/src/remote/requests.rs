@@ -58,7 +58,10 @@ impl<'a> Master<'a> {
 
     /// `None` if the request is invalid.
     pub(super) fn answer(mut self, request: &Request) -> Option<Answer> {
-        let result = self.carry_out(request)?;
+        let result = match self.engine.coverage_of_trail() {
+            Some(coverage) => coverage.measure(0, || self.carry_out(request)),
+            None => self.carry_out(request),
+        }?;
         self.collect_events();
         let Self { engine, connections, quorum, events, bytes, .. } = self;
         let record = engine.network().record().map(Record::take).unwrap_or_default();

@@ -31,13 +31,19 @@ struct Mark {
 }
 
 impl Scene<'_> {
-    /// Adds the notes `evidence:`, `failed:` and `retried:`, which docs/build/trace-format.md describes.
+    /// Adds the notes for the evidence and for the ending, which docs/build/trace-format.md describes.
     pub(super) fn mark(&mut self, report: &Report, explanation: &str) {
         if report.validity == Validity::Valid {
             if let Some(mark) = self.signs.retry.as_ref().and_then(|sign| self.locate(sign)) {
                 self.insert(&mark, format!("retried: {}", mark.text));
             }
             return;
+        }
+        let at_ns = self.events.last().map_or(0, |event| event.at_ns);
+        let end = Mark { at_ns, row: "master".to_owned(), text: "the end of the run".to_owned() };
+        let is_invalid = report.validity == Validity::Invalid;
+        if !is_invalid && report.remarks.iter().any(|remark| remark == Report::INTERRUPTED) {
+            return self.insert(&end, format!("interrupted: {}\n{explanation}", end.text));
         }
         let evidence = self.in_history(report);
         let mut others: Vec<_> = self.signs.failures.iter().filter_map(|sign| self.locate(sign)).collect();
@@ -47,10 +53,9 @@ impl Scene<'_> {
         for mark in &evidence {
             self.insert(mark, format!("evidence: {}", mark.text));
         }
-        let at_ns = self.events.last().map_or(0, |event| event.at_ns);
-        let end = Mark { at_ns, row: "master".to_owned(), text: "the end of the run".to_owned() };
         let first = evidence.first().into_iter().chain(&others).min_by_key(|mark| mark.at_ns).unwrap_or(&end);
-        self.insert(first, format!("failed: {}\n{explanation}", first.text));
+        let ending = if is_invalid { "failed" } else { "undecided" };
+        self.insert(first, format!("{ending}: {}\n{explanation}", first.text));
     }
 
     fn insert(&mut self, mark: &Mark, text: String) {

@@ -78,7 +78,20 @@ function buildFates() {
   byId("side").prepend(make("section", { id: "fates", ariaLabel: "Messages in flight" },
     make("h2", {}, "In flight"), make("ul", { id: "under-way" }), make("form", { onsubmit: (event) => event.preventDefault() }, by), ...remarks,
     make("h2", { hidden: !stepping.edits.length }, "Your changes"), make("ul", { id: "edits" }, ...stepping.edits.map(editItem)),
+    make("details", {}, make("summary", {}, "The script of this run"), copyOffer("script", "It repeats the run", scriptOfRun())),
     make("h2", {}, "Another run"), planForm()));
+}
+
+/** A shell script that serves this run. Its comments tell the commands, the faults and the user's changes. */
+function scriptOfRun() {
+  const told = model.order.filter((event) => ["command", "crash", "pause", "resume", "partition", "heal"].includes(model.type[event]));
+  const changes = stepping.edits.filter((edit) => edit.had_effect).map((edit) => [Math.max(sendOf(edit), 0), `your change: ${editText(edit)}`]);
+  const events = [...[...told].map((event) => [event, sentence(event)]), ...changes].sort(([one], [other]) => one - other);
+  const comments = [...events.map(([event, text]) => `${timeText(model.at[event])}  ${shorten(text, 100)}`), stepping.verdict.text];
+  const address = `127.0.0.1:${window.location.port}`;
+  // A terminal would obey control characters.
+  const lines = [...comments, `Open http://${address}${addressOf(stepping.edits)}`].map((text) => `# ${text.replace(/\p{C}/gu, " ")}`);
+  return [...lines, `ovid sim ${stepping.scenario} --serve ${address}`].join("\n");
 }
 
 function showFates() {
@@ -109,14 +122,18 @@ function fateText(send, arrival, edit) {
   return model.type[arrival] === "drop" ? `is lost ${when}: ${model.text[arrival]}` : `arrives ${when}${delayed}`;
 }
 
-function editItem(edit) {
+function editText(edit) {
   const send = sendOf(edit);
   const what = send < 0 ? `message ${edit.id}` : `${kindName(send)} ${serverName(model.server[send])} → ${serverName(model.peer[send])}`;
-  const fate = edit.delay_ms ? `${what} delayed by ${delayText(edit.delay_ms)}` : `${what} dropped`;
+  return edit.delay_ms ? `${what} delayed by ${delayText(edit.delay_ms)}` : `${what} dropped`;
+}
+
+function editItem(edit) {
+  const send = sendOf(edit);
   const note = edit.had_effect ? timeText(model.at[Math.max(send, 0)]) : "no effect: the message is not sent in this run, or would not have arrived anyway";
   const show = make("button", { type: "button", title: "Go to where it is sent", hidden: send < 0, onclick: () => choose(send) }, "show");
   const back = make("button", { type: "button", onclick: () => undo(edit) }, "undo");
-  return make("li", {}, make("span", {}, fate, make("small", {}, note)), show, back);
+  return make("li", {}, make("span", {}, editText(edit), make("small", {}, note)), show, back);
 }
 
 /**

@@ -66,6 +66,13 @@ impl Stepper {
         self.kernel.observers.startup.set_cache(cache);
     }
 
+    /// Lets the [trail](crate::Coverage::with_trail) list again the lines that have already run.
+    pub fn renew_probes(&mut self) {
+        for id in self.kernel.processes.ids() {
+            self.kernel.observers.probes.renew(id, self.kernel.processes[&id].tracee);
+        }
+    }
+
     /// Lets pdb prompt. That alone does not change the run.
     pub fn set_terminal(&mut self, terminal: Rc<dyn Terminal>) {
         self.kernel.observers.debuggers.set_terminal(terminal);

@@ -116,6 +116,8 @@ impl Probes {
 
     pub(crate) fn forget(&mut self, _: i32) {}
 
+    pub(crate) fn renew(&mut self, _: i32, _: Tracee) {}
+
     pub(crate) fn may_cause(&self, _: i32, _: libc::c_int) -> bool {
         false
     }

@@ -94,6 +94,16 @@ impl Probes {
         self.0.remove(&process);
     }
 
+    /// Puts back the probes that a process has reached.
+    pub(crate) fn renew(&mut self, process: i32, tracee: Tracee) {
+        match self.0.get_mut(&process) {
+            Some(State::Compiled(files)) => files.iter().for_each(|it| it.renew(tracee)),
+            Some(State::Python(lines)) => lines.renew(tracee),
+            Some(State::Java(lines)) => lines.renew(tracee),
+            _ => {}
+        }
+    }
+
     /// Whether a stop with this status can be at a probe.
     pub(crate) fn may_cause(&self, process: i32, status: c_int) -> bool {
         match status >> 8 {

@@ -25,10 +25,10 @@ impl Change {
     fn apply(self, byte: u8, original: u8) -> Option<u8> {
         match (self, byte) {
             (Self::Arm, _) if byte == original => Some(INT3),
-            (Self::Arm, PROBE) => Some(PROBE_AND_BREAKPOINT),
             (Self::Disarm, INT3) | (Self::Unprobe, PROBE) => Some(original),
             (Self::Disarm, PROBE_AND_BREAKPOINT) => Some(PROBE),
             (Self::Probe, _) if byte == original => Some(PROBE),
+            (Self::Arm, PROBE) | (Self::Probe, INT3) => Some(PROBE_AND_BREAKPOINT),
             (Self::Unprobe, PROBE_AND_BREAKPOINT) => Some(INT3),
             _ => None,
         }

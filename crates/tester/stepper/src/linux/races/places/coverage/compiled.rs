@@ -63,6 +63,10 @@ impl Lines {
         true
     }
 
+    pub(super) fn renew(&self, tracee: Tracee) {
+        Change::Probe.make_all(tracee, &self.probes.iter().map(|it| self.site(it)).collect::<Vec<_>>());
+    }
+
     fn site(&self, probe: &Probe) -> Site {
         (probe.address.wrapping_add(self.bias), probe.first_byte)
     }

@@ -23,6 +23,7 @@ pub(super) struct JavaLines {
     classes: SortedSet<u64>,
     /// By the addresses of the bytecodes.
     marked: SortedMap<u64, LineId>,
+    reached: Vec<(u64, LineId)>,
 }
 
 impl JavaLines {
@@ -42,6 +43,7 @@ impl JavaLines {
             stubs,
             classes: SortedSet::new(),
             marked: SortedMap::new(),
+            reached: Vec::new(),
         })
     }
 
@@ -58,6 +60,7 @@ impl JavaLines {
         if let Some(line) = self.marked.remove(&address) {
             run.inspect(|run| _ = run.reach(line));
             stubs::mark(tracee, address..address + 1, |_| false);
+            self.reached.push((address, line));
         }
         if let Some(slot) = read_word(tracee, registers.rbp, METHOD_IN_FRAME).map(stubs::slot)
             && tracee.read(slot, 2).is_ok_and(|it| it == [0, 0])
@@ -65,6 +68,13 @@ impl JavaLines {
             let _ = tracee.write(slot, &[1, 0]);
         }
         true
+    }
+
+    pub(super) fn renew(&mut self, tracee: Tracee) {
+        for (address, line) in self.reached.drain(..) {
+            stubs::mark(tracee, address..address + 1, |_| true);
+            self.marked.insert(address, line);
+        }
     }
 
     fn add_class(&mut self, tracee: Tracee, running: &Method, run: &Run) {

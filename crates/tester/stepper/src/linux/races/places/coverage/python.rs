@@ -62,6 +62,12 @@ impl PythonLines {
         true
     }
 
+    pub(super) fn renew(&self, tracee: Tracee) {
+        for marked in self.marked.keys().filter_map(|&start| self.current(tracee, start)) {
+            stubs::mark(tracee, marked.code.bytecode.clone(), |address| marked.line_at(address).is_some());
+        }
+    }
+
     fn calibrate(&mut self, tracee: Tracee, registers: &mut user_regs_struct) -> bool {
         let (Stage::Calibrating { candidates, opcodes }, python) = (&mut self.stage, &self.python) else {
             return false;

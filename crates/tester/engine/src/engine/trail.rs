@@ -1,0 +1,61 @@
+//! Lists the lines of the user's code that each step runs.
+//!
+//! A process stops once for each line, so a line is listed only when it first runs after the process's start
+//! or after a *renewal*. The caller puts renewals where the periods begin that it wants to know about.
+
+use std::sync::Arc;
+
+use ovid_agent::time::Time;
+use ovid_stepper::Coverage;
+
+use super::Engine;
+
+pub(super) struct Trail {
+    coverage: Coverage,
+    /// Those that are yet to come, the latest first.
+    renewals: Vec<Time>,
+    steps: Vec<TrailStep>,
+    lines: usize,
+}
+
+/// When a step began, its host, and the files and numbers of its lines.
+pub(crate) type TrailStep = (Time, u32, Vec<(Arc<str>, u32)>);
+
+impl Engine {
+    /// Call this before the first program starts. A snapshot leaves the trail out.
+    pub(crate) fn begin_trail(&mut self, mut renewals: Vec<Time>) {
+        renewals.sort_by_key(|&it| std::cmp::Reverse(it));
+        self.trail = Some(Trail { coverage: Coverage::with_trail(), renewals, steps: Vec::new(), lines: 0 });
+    }
+
+    /// Programs must start and run inside its [`Coverage::measure`].
+    pub(crate) fn coverage_of_trail(&self) -> Option<Coverage> {
+        self.trail.as_ref().map(|it| it.coverage.clone())
+    }
+
+    /// `None` if there are too many lines.
+    pub(crate) fn end_trail(&mut self) -> Option<Vec<TrailStep>> {
+        self.trail.take().filter(|it| it.lines <= LINES_MAX).map(|it| it.steps)
+    }
+
+    /// Call this before each step.
+    pub(super) fn renew_trail(&mut self) {
+        while self.trail.as_mut().is_some_and(|it| it.renewals.pop_if(|at| *at <= self.now).is_some()) {
+            for process in self.running.values_mut() {
+                process.stepper.renew_probes();
+            }
+        }
+    }
+
+    /// Call this after each step, before the clock advances.
+    pub(super) fn extend_trail(&mut self, host: u32) {
+        let Some(trail) = &mut self.trail else { return };
+        let lines = trail.coverage.take_trail();
+        trail.lines += lines.len();
+        if !lines.is_empty() && trail.lines <= LINES_MAX {
+            trail.steps.push((self.now, host, lines));
+        }
+    }
+}
+
+const LINES_MAX: usize = 200_000;

@@ -1,0 +1,144 @@
+"""Finds the cause of a failed script: experiments.py says what the failure needs, and trails.py in which code."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+
+from ovid_grader.judge import failures, holds
+from ovid_grader.judge.cause import Cause, Place
+from ovid_grader.judge.experiments import Experiments, Needs, Outcome, quoted
+from ovid_grader.judge.findings import WRONG_OUTPUT, Blame
+from ovid_grader.judge.shrink import Shrinker
+from ovid_grader.judge.sources import Sources
+from ovid_grader.judge.tester import Attempt
+from ovid_grader.judge.trails import PARTS, Period, Trace, Trail
+from ovid_grader.lab import history, lab_model
+from ovid_grader.lab.cases import Case
+from ovid_master.script import faults, lab_file, labs
+from ovid_master.trace import report
+
+# A failure gets as many experiments as its shrinking had runs, within these bounds.
+RUNS_MIN, RUNS_MAX = 6, 20
+HOLDS_UP = (faults.DELAY, faults.PARK, faults.UNPARK, faults.PARTITION, faults.PAUSE, faults.MERGE, faults.SPLIT)
+
+
+@dataclass
+class Inquiry:
+    """The search for one cause."""
+
+    lab: labs.Lab | lab_file.LabFile
+    failed: Attempt  # in virtual time, and with its trace
+    run: Callable[[Case], Attempt]
+    # Runs a script with the master's `--trail` at these times.
+    run_with_trail: Callable[[Case, list[float]], Attempt]
+    sources: Sources
+    _passes: dict[tuple[str, ...], Attempt] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        assert self.failed.case is not None and self.failed.virtual is not None
+        self._events, violation = self.failed.virtual.events, self.failed.violation
+        lines = self.failed.case.script.splitlines()
+        self._last = failures.last_line(violation, lines) if violation else self.failed.line or len(lines)
+        # Later lines could break the same promise in another way. A deadline needs them, to let time pass.
+        self._lines = lines[: self._last] if violation and not violation.is_timing else lines
+
+    def cause(self, shrinking_runs: int) -> Cause | None:
+        """None if only the script's expected output shows the failure, which suits no other script."""
+        if _symptom(self.failed) is None:
+            return None
+        shrinker, runs_max = Shrinker(self.lab, lambda _: None, 1, 0), min(max(RUNS_MIN, shrinking_runs), RUNS_MAX)
+        hold_count, is_shrunk = holds.count(self._events), shrinking_runs > 0
+        needs = Experiments(shrinker, self._lines, self._last, hold_count, self._outcome, runs_max, is_shrunk).needs()
+        since = self._moment(needs)
+        periods = self._periods(needs, since)
+        # This is also the control: without any change, the experiments' script must fail.
+        part_seconds = max(self._seconds(), 1e-3) / PARTS
+        renewals = [*(each.begin for each in periods), *(part * part_seconds for part in range(PARTS)), since or 0.0]
+        control = self.run_with_trail(self._case(self._lines, self.failed), renewals)
+        needs.cause.runs += 1
+        if control.virtual is None or _symptom(control) != _symptom(self.failed):
+            return None
+        if self._hash(control) == self._hash(self.failed):
+            self._add_places(needs, since, periods, Trail(control.virtual.events, self.sources, part_seconds))
+        return needs.cause
+
+    def _case(self, lines: list[str], like: Attempt) -> Case:
+        assert like.case is not None
+        return replace(like.case, script="".join(f"{line}\n" for line in lines), expected=lab_model.PROMISES_ONLY)
+
+    def _seconds(self) -> float:
+        """Until the failure."""
+        answer = self._wrong_answer()
+        return answer.at if answer else self.failed.seconds
+
+    def _hash(self, attempt: Attempt) -> str | None:
+        """Of the run up to the last line that it has in common with the experiments."""
+        events = attempt.virtual.events if attempt.virtual else []
+        begun = (each for each in reversed(events) if each["event"] == "command" and each["line"] <= len(self._lines))
+        return next((each.get("hash") for each in begun), None)
+
+    def _outcome(self, lines: list[str]) -> Outcome:
+        attempt = self.run(self._case(lines, self.failed))
+        if attempt.virtual is None or attempt.virtual.abandoned or attempt.interrupted or not attempt.did_run:
+            return Outcome.UNKNOWN
+        if attempt.correct:
+            self._passes[tuple(lines)] = attempt
+            return Outcome.PASSES
+        return Outcome.SAME if _symptom(attempt) == _symptom(self.failed) else Outcome.UNKNOWN
+
+    def _add_places(self, needs: Needs, since: float | None, periods: list[Period], trail: Trail) -> None:
+        cause = needs.cause
+        if needs.is_hold:
+            hold = next(each for each in self._events if each["event"] == report.LAST_HOLD)
+            cause.places.append(Place(f"at {since:.3f} s", f"server {hold['server']}", hold["text"]))
+        if since is not None:
+            cause.moment = f"before@{since:.6f}"
+        if since is not None and needs.passing and not (needs.is_hold or trail.is_empty):
+            known = self._passes[tuple(needs.passing)]
+            again = self.run_with_trail(self._case(needs.passing, known), [since])
+            cause.runs += 1
+            if again.correct and again.virtual:
+                passing = Trail(again.virtual.events, self.sources, math.inf)
+                until = min(self._seconds(), again.seconds)
+                cause.places += filter(None, [trail.difference(passing, since, until)])
+        cause.places += map(trail.place, sorted(periods, key=lambda each: each.at))
+
+    def _moment(self, needs: Needs) -> float | None:
+        """When the failing and the passing run begin to differ."""
+        if needs.line is None:
+            return None
+        if needs.is_hold:
+            return next(each["began"] for each in self._events if each["event"] == report.LAST_HOLD)
+        own = [each for each in self._events if each.get("line") == needs.line.line]
+        # A line first waits for the answers to earlier ones.
+        effects = [each for each in own if each["event"] in (history.FAULT, history.SENT, history.DIED)]
+        is_reactive = needs.line.fault is not None and needs.line.fault.is_reactive()
+        return next((each["at"] for each in (own if is_reactive else effects or own)), None)
+
+    def _periods(self, needs: Needs, since: float | None) -> list[Period]:
+        """The work that the fault has met, the arrival of what the wrong answer is about, and that answer."""
+        trace, fault = Trace(self.failed.traces), needs.line and needs.line.fault
+        periods: list[Period | None] = []
+        if since is not None and fault and fault.kind in HOLDS_UP:
+            periods.append(trace.late_message(since, self._seconds()))
+        elif since is not None and needs.varied:
+            periods.append(trace.before_crash(since))
+        if (answer := self._wrong_answer()) and self.failed.violation:
+            words = sorted(re.findall("`([^`]+)`", self.failed.violation.text), key=lambda it: it not in answer.text)
+            periods += [trace.arrival(word, answer.server, since or 0.0, answer.at) for word in words[:1]]
+            periods.append(trace.before(answer.server, answer.at, f"said {quoted(answer.text)}"))
+        return list({(each.server, each.begin): each for each in periods if each}.values())
+
+    def _wrong_answer(self) -> history.Event | None:
+        evidence = self.failed.violation.evidence if self.failed.violation else []
+        last = max(reversed(evidence), key=lambda event: event.at, default=None)
+        return last if last and last.kind == history.HEARD else None
+
+
+def _symptom(attempt: Attempt) -> tuple[str, str | None] | None:
+    """The broken promise, or else the master's first problem."""
+    blamed = [each for each in attempt.findings if each.blame is Blame.SUBMISSION and each.kind != WRONG_OUTPUT]
+    return (blamed[0].kind, blamed[0].promise) if blamed and attempt.cause is None else None

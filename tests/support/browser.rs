@@ -173,6 +173,36 @@ impl Browser {
         self.call("Input.dispatchKeyEvent", &json!({ "type": "keyUp", "key": key }));
     }
 
+    /// Waits until the page has put a text into its address, and returns that address.
+    pub(crate) fn address_with(&mut self, text: &str) -> String {
+        let check = format!("location.href.includes({text:?}) && done(location.href)");
+        let address = self.evaluate(&format!("new Promise((done) => setInterval(() => {check}, 20))"));
+        address.as_str().expect("text").to_owned()
+    }
+
+    /// Uses a control as the keyboard does. Returns whether the focus is then inside the element `home`.
+    pub(crate) fn keeps_focus(&mut self, control: &str, home: &str) -> bool {
+        self.evaluate(&format!(
+            "document.querySelector({control:?}).focus(); document.activeElement.click()"
+        ));
+        self.evaluate(&format!("document.activeElement.closest({home:?}) !== null")) == true
+    }
+
+    /// The controls that are covered, cut off or squeezed in a window of this size, however it is scrolled.
+    pub(crate) fn out_of_reach(&mut self, width: u32, height: u32) -> String {
+        self.resize(width, height);
+        let lost = self.evaluate(
+            "[...document.querySelectorAll('button, input, summary, canvas, .asked')].filter((it) => {
+                if (!it.checkVisibility()) return false;
+                it.scrollIntoView({ block: 'center' });
+                const box = it.getBoundingClientRect();
+                const top = document.elementFromPoint(box.left + box.width / 2, box.top + box.height / 2);
+                return box.right > innerWidth || !it.contains(top) || (it.matches('.asked') && box.width < 150);
+            }).map((it) => it.id || it.textContent).join()",
+        );
+        lost.as_str().expect("text").to_owned()
+    }
+
     /// Types text into the focused element.
     pub(crate) fn write(&mut self, text: &str) {
         self.call("Input.insertText", &json!({ "text": text }));

@@ -1,8 +1,9 @@
 //! Tests the page for a trace written by the lab's master.
 
 use ovid::trace::{Event, History, Trace, What, page};
+use tempfile::TempDir;
 
-use crate::support::browser::browser;
+use crate::support::browser::{Browser, browser};
 use crate::support::{Run, lock_lab_ports, ovid, root, temp_dir};
 
 /// Ten seconds of a run with periodic `status` messages, in which server 1 gives a wrong answer.
@@ -39,11 +40,7 @@ fn run() -> Vec<Event> {
 #[test]
 fn the_page_opens_at_the_failure_and_folds_only_repeats() {
     let Some(mut browser) = browser() else { return };
-    let folder = temp_dir();
-    let path = folder.path().join("page.html");
-    let file = std::fs::File::create(&path).expect("a file");
-    page::write(&History::of(Trace::new(run())), "a test", file).expect("written");
-    browser.open(&path);
+    let _folder = open(&mut browser, run());
 
     for (id, expected) in [
         ("details", "The test fails here"),
@@ -85,7 +82,10 @@ fn the_first_view_of_a_wrong_raft_shows_the_messages_that_caused_the_violation()
     let folder = temp_dir();
     for (name, test, patterns) in CAUSES {
         let patch = root().join(format!("labs/raft/wrong/{name}.patch"));
-        let run = ovid(&["grade", "--lab", "raft", "-k", test]).arg(patch).current_dir(folder.path()).run();
+        let run = ovid(&["grade", "--lab=raft", "--shrink-seconds=0", "-k", test])
+            .arg(patch)
+            .current_dir(folder.path())
+            .run();
         assert_eq!(run.code, Some(1), "{}{}", run.stdout, run.stderr);
         browser.open(&folder.path().join("ovid-runs/latest").join(test).join("page.html"));
         let promise = run.stdout.lines().find(|line| line.contains("broken promise")).expect("a violation");
@@ -104,6 +104,69 @@ fn the_first_view_of_a_wrong_raft_shows_the_messages_that_caused_the_violation()
     }
 }
 
+fn open(browser: &mut Browser, events: Vec<Event>) -> TempDir {
+    let folder = temp_dir();
+    let path = folder.path().join("page.html");
+    let file = std::fs::File::create(&path).expect("a file");
+    page::write(&History::of(Trace::new(events)), "a test", file).expect("written");
+    browser.open(&path);
+    folder
+}
+
+#[test]
+fn a_message_that_the_wrong_answer_lacks_is_shown_with_its_end_after_the_fault_that_ended_it() {
+    let Some(mut browser) = browser() else { return };
+    let send = |id: u64, to: &str, text: &str| What::Send {
+        to: to.into(),
+        link: String::new(),
+        kind: format!("m{id}"),
+        text: text.into(),
+        id: Some(id),
+    };
+    let receive = |id: u64, text: &str| What::Receive {
+        from: "0".into(),
+        link: String::new(),
+        kind: format!("m{id}"),
+        text: text.into(),
+        id: Some(id),
+    };
+    let note = |text: &str| What::Note { text: text.into() };
+    let event = |(at_ms, server, what): (u64, &str, _)| Event {
+        at_ns: at_ms * 1_000_000,
+        server: server.into(),
+        what,
+    };
+    let events = [
+        (1, "0", send(1, "2", "lost")),
+        (2, "0", send(2, "2", "late")),
+        (3, "0", send(3, "1", "about tea")),
+        (4, "0", send(4, "1", "other")),
+        (5, "1", receive(3, "about tea")),
+        (6, "1", receive(4, "other")),
+        (7, "0", What::Drop { to: "2".into(), id: Some(1), why: "reset".into() }),
+        (7, "master", note("fault: reset 0 2")),
+        (8, "2", What::Answer { text: "messages".into() }),
+        (8, "2", note("evidence: line 5")),
+        (8, "2", note("failed: line 5\nThe log lacks `tea`.")),
+        (9, "2", receive(2, "late")),
+    ];
+    let _folder = open(&mut browser, events.map(event).into());
+    let arrows = browser.evaluate("ovid.shown.arrows.map(({ send }) => ovid.model.text[send]).join()");
+    assert_eq!(arrows, "lost,late,about tea");
+    let story = browser.text("#story");
+    let places =
+        ["(m2) from 0 to 2 arrives only 1.00 ms after", "Fault: reset", "(m1) from 0 to 2 never arrives"]
+            .map(|words| story.find(words).expect(words));
+    assert!(places.is_sorted(), "{story}");
+    browser.press("/");
+    browser.write("fault:");
+    assert_eq!(browser.numbers("[document.querySelectorAll('#story li').length]"), [1]);
+
+    let _folder = open(&mut browser, vec![event((2, "master", note("interrupted: the end of the run")))]);
+    assert!(browser.text("#details").contains("The run was interrupted here"));
+    assert!(!browser.text("#side").contains("fail"));
+}
+
 #[test]
 fn the_page_shows_the_published_states_at_the_selected_event() {
     let Some(mut browser) = browser() else { return };
@@ -115,11 +178,7 @@ fn the_page_shows_the_published_states_at_the_selected_event() {
         events.push(Event { at_ns: at_ms * 1_000_000, server: "0".into(), what });
     }
     events.sort_by_key(|event| event.at_ns);
-    let folder = temp_dir();
-    let path = folder.path().join("page.html");
-    let file = std::fs::File::create(&path).expect("a file");
-    page::write(&History::of(Trace::new(events)), "a test", file).expect("written");
-    browser.open(&path);
+    let _folder = open(&mut browser, events);
 
     browser.evaluate("ovid.choose(ovid.model.at.findIndex((at) => at > 3e9))");
     assert!(browser.text("#published").contains("role=<i>follower"));
@@ -145,11 +204,7 @@ fn the_page_of_a_system_lists_each_fault_once_and_labels_requests() {
     ];
     let events =
         (0..).zip(events).map(|(at_ns, (server, what))| Event { at_ns, server: server.into(), what });
-    let folder = temp_dir();
-    let path = folder.path().join("page.html");
-    let file = std::fs::File::create(&path).expect("a file");
-    page::write(&History::of(Trace::new(events.collect())), "a test", file).expect("written");
-    browser.open(&path);
+    let _folder = open(&mut browser, events.collect());
 
     let story = browser.evaluate(
         "[...document.querySelectorAll('#story button span:last-child')].map((it) => it.textContent)",

@@ -187,6 +187,54 @@ fn keys_lead_from_event_to_event() {
     assert_eq!(page.browser.evaluate("ovid.state.selected"), -1);
 }
 
+/// What the user sees, in as much detail as an address must keep.
+const VIEW: &str = "JSON.stringify([ovid.state.selected, ovid.state.scale, ovid.state.query, ovid.shown.sorted, \
+                    Math.round(ovid.state.from), Math.round(ovid.state.to), document.getElementById('list').hidden])";
+
+#[test]
+fn the_address_holds_the_view() {
+    let Some(mut page) = show(chatroom::run(1, 3, 20)) else { return };
+    let opening = page.browser.evaluate(VIEW);
+    page.browser
+        .evaluate("ovid.changeGroup('kind:ping'); ovid.changeServers([2], true); ovid.choose(40, true)");
+    for key in ["t", "+", "l", "/"] {
+        page.browser.press(key);
+    }
+    page.browser.write("a,b & 100%");
+    let (view, address) = (page.browser.evaluate(VIEW), page.browser.address_with("search="));
+    let mut view_at = |address: &str| {
+        page.browser.open_address("about:blank");
+        page.browser.open_address(address);
+        page.browser.evaluate(VIEW)
+    };
+    assert_eq!(view_at(&address), view);
+    assert_eq!(view_at(&address.replace("&of=", "&of=1")), opening, "the address is that of another run");
+    let (file, _) = address.split_once('#').expect("a fragment");
+    view_at(&format!("{file}#99999&window=NaN,x&hide=%E0&scale&without=nobody"));
+    assert_eq!(
+        page.browser.problems().iter().filter(|it| it["method"] == "Runtime.exceptionThrown").count(),
+        0
+    );
+}
+
+#[test]
+fn a_control_that_rebuilds_its_part_keeps_the_focus_and_a_small_screen_hides_none() {
+    let Some(mut page) = show(chatroom::run(1, 5, 20)) else { return };
+    page.browser.evaluate("ovid.toggleList(); ovid.choose(ovid.shown.byRow[1][2])");
+    for (control, home) in [
+        ("#details .steps button:last-child", "#details"),
+        ("#rows tr:nth-child(7) button", "#rows tr[aria-selected=true]"),
+        ("#story li:nth-child(2) button", "#story li:nth-child(2)"),
+        ("#details .head button", "#side"),
+    ] {
+        assert!(page.browser.keeps_focus(control, home), "{control}");
+    }
+    page.browser.evaluate("ovid.choose(5)");
+    for (width, height) in [(340, 640), (1000, 380)] {
+        assert_eq!(page.browser.out_of_reach(width, height), "");
+    }
+}
+
 #[test]
 fn contents_are_escaped_everywhere() {
     let attack = "<img src=x onerror='window.broken = 1'><script>window.broken = 1</script>";

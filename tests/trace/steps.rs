@@ -36,6 +36,20 @@ fn a_user_can_step_through_a_run_and_drop_a_message() {
     assert_eq!(browser.text("#states"), states);
     assert!(browser.text("#under-way").contains("you dropped it"));
     assert!(browser.text("#edits").contains("dropped"));
+    browser.evaluate("document.querySelector('#fates details').open = true");
+    let script = browser.text("#script-command");
+    assert!(
+        script.contains("your change: P1a") && script.contains("\novid sim paxos --serve 127.0.0.1:"),
+        "{script}"
+    );
+    let query = browser.evaluate("location.search");
+    assert!(script.contains(query.as_str().expect("text")), "{script}");
+    browser.evaluate("Object.assign(document.querySelector('[name=seed]'), { value: '' }).focus()");
+    for key in ["1", "0"] {
+        browser.press(key);
+    }
+    assert_eq!(browser.evaluate("document.activeElement.value"), "10");
+    browser.evaluate("document.activeElement.blur()");
     browser.press("End");
     assert!(browser.text("#summary").contains("1 message that never arrived"));
 

@@ -63,6 +63,14 @@ fn routes_are_grouped_and_guesses_are_marked_and_the_diagram_folds_no_request() 
     );
     assert!(browser.evaluate(&tree).as_str().expect("text").contains("a guess: api was also serving"));
 
+    browser.press("/");
+    browser.write("/ORDERS/1");
+    let found = browser.text("#requests");
+    assert!(found.contains("GET /orders/1") && !found.contains("GET /pay"), "{found}");
+    assert!(browser.keeps_focus("#requests .head .link", "#requests"), "showing all again");
+    assert_eq!(browser.out_of_reach(340, 640), "");
+    browser.resize(1280, 720);
+
     let is_drawn = "document.getElementById('diagram').clientWidth > 0";
     assert_eq!(browser.evaluate(is_drawn), false);
     browser.evaluate("document.querySelector('#requests summary button').click()");

@@ -1,16 +1,20 @@
-"""Adds the verdict to the master's trace: a `failed:` note, and an `evidence:` note for each event that shows it.
+"""Adds the verdict to the master's trace: a `failed:` note, an `evidence:` note for each event that shows it, and
+its `cause:`.
 
 The page opens on these notes. docs/build/trace-format.md describes them.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 from bisect import bisect_right
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
+from ovid_grader.judge.cause import Cause
 from ovid_grader.judge.findings import Blame, Finding
 from ovid_grader.judge.tester import Attempt
 from ovid_grader.judge.traces import MASTER_TRACE
@@ -36,7 +40,22 @@ def mark_attempt(attempt: Attempt, findings: list[Finding]) -> None:
     assert attempt.traces is not None
     reasons = [each.text for each in findings if each.blame is Blame.SUBMISSION]
     evidence = attempt.violation.evidence if attempt.violation else []
-    mark_failure(os.path.join(attempt.traces, MASTER_TRACE), attempt.line, "\n".join(reasons), evidence)
+    path = os.path.join(attempt.traces, MASTER_TRACE)
+    mark_failure(path, attempt.line, "\n".join(reasons), evidence)
+    for cause in (each.cause for each in findings if each.cause and each.cause.moment):
+        mark_cause(path, cause)
+
+
+def mark_cause(path: str, cause: Cause) -> None:
+    """Inserts the note `cause:` after the events of its microsecond."""
+    assert cause.moment is not None
+    at_ns = round(float(cause.moment.rpartition("@")[2]) * 1e6) * 1000
+    with contextlib.suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
+        lines = Path(path).read_bytes().splitlines(keepends=True)
+        times = [json.loads(text)["at_ns"] for text in lines if text.endswith(b"\n")]
+        index = bisect_right(times, at_ns + 999)
+        note = _note(max([at_ns, *times[:index][-1:]]), "master", cause.text().replace("Cause: ", "cause: ", 1))
+        Path(path).write_bytes(b"".join([*lines[:index], _encoded(note), *lines[index:]]))
 
 
 def mark_failure(path: str, line: int | None, explanation: str = "", evidence: Sequence[Event] = ()) -> None:
@@ -65,8 +84,7 @@ def mark_failure(path: str, line: int | None, explanation: str = "", evidence: S
     place = failure[1]["text"].partition("\n")[0]
     failure[1]["text"] = f"{place[:200]}\n{explanation}".rstrip()
     for index, note in [*notes, failure]:
-        # Bytes that were not UTF-8 are lone surrogates here, which `ovid trace` rejects.
-        lines[index] += json.dumps(note, ensure_ascii=False).encode(errors="replace") + b"\n"
+        lines[index] += _encoded(note)
     with open(path, "wb") as out:
         out.writelines(lines)
 
@@ -113,6 +131,11 @@ def _failure(trace: list[Record], line: int | None) -> tuple[int, Record] | None
     text = f"failed: line {command['text']}" + ("" if outcome is command else f" → {outcome['text']}")
     # In the row of the server that answered, the page can highlight the messages that led to the answer.
     return index, _note(outcome["at_ns"], str(outcome.get("source", outcome["server"])), text)
+
+
+def _encoded(note: Record) -> bytes:
+    """Bytes that were not UTF-8 are lone surrogates here, which `ovid trace` rejects."""
+    return json.dumps(note, ensure_ascii=False).encode(errors="replace") + b"\n"
 
 
 def _note(at_ns: int, server: str, text: str) -> Record:

@@ -130,7 +130,7 @@ class Trail:
         stack = _by_function([line for line in lines if period.shows_routine or self._counts[line] < usual] or lines)
         rarest = sorted(stack, key=self._counts.__getitem__)[:LINES_SHOWN]
         stack.sort(key=lambda line: line not in rarest)
-        return Place(f"at {period.at:.3f} s", f"server {period.server}", period.action + ", in" * bool(stack), stack)
+        return Place(f"at {period.at:.3f} s", f"server {period.server}", period.action + ":" * bool(stack), stack)
 
     def difference(self, passing: Trail, since: float, until: float) -> Place | None:
         """What only this run reaches in a time. The lines that the other run never reaches come first."""
@@ -145,7 +145,7 @@ class Trail:
         servers = {server for server, _ in own}
         host = f"server {servers.pop()}" if len(servers) == 1 else "the servers"
         stack = _by_function(line for _, line in own)
-        return Place(f"from {since:.3f} s", host, "ran these lines, but not in the run without it", stack)
+        return Place(f"from {since:.3f} s", host, "ran these lines, but not in the run without it:", stack)
 
 
 def _by_function(lines: Iterable[Line]) -> list[Line]:

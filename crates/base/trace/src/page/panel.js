@@ -117,7 +117,8 @@ function inCausalOrder(entries) {
   const causes = entries.map(({ when }) => when).filter((event) => isFault(event) || model.type[event] === "crash");
   const place = (event) => {
     const isLoss = model.type[event] === "drop";
-    if (!isLoss && !["crash", "pause", "start"].includes(model.type[event])) return event;
+    // A lab's crashes are lines of its script.
+    if (!isLoss && !(isSystem && ["crash", "start"].includes(model.type[event]))) return event;
     const isCause = (other) => other > event && (isLoss || isFault(other)) && model.at[other] - model.at[event] <= SAME_MOMENT_NS;
     const cause = Math.max(...causes.filter(isCause));
     return cause < 0 ? event : place(cause) + (isLoss ? 0.5 : 0.25);

@@ -212,13 +212,15 @@ solutions/hashicorp: $(build)
 
 # The labs' own wrong solutions are in `lab` and `platform`. The soak asks for 9 of 10 seeds.
 bug-shards = $(addprefix bugs/,1 2 3 4 5 6 7 8)
-bugs/%: private inputs = $(tester) tests/bugs.py tests/bugs.json tests/bug_grader.py tests/python/solutions tests/systems
+bugs/%: private inputs = $(tester) tests/bugs.py tests/bugs.json tests/bug_grader.py tests/bug_causes.py tests/python/solutions tests/systems
 tools/findings: private inputs = tests/systems/findings.py tests/systems/findings-requirements.txt
 tools/findings: tools
 	PYTHONPATH=tests/systems python3 -c 'import findings; findings.install()'
 $(bug-shards): bugs/%: $(build) tools/findings
 	tests/bugs.py $(ovid) --shard $*/$(words $(bug-shards)) \
 		$(call size,-k examples/ -k solutions/ -k findings/,--seed $(first-seed) --seeds 10)
+bugs/causes: $(build)
+	tests/bug_causes.py $(ovid) first --at-least 7
 
 # A release tries each test, wrong solution and replay on one of the platforms.
 platform-labs = $(addprefix platform/,bayou raft paxos chain commit glomers chatroom)
@@ -342,7 +344,7 @@ oracle/proto: tools
 
 first: tools build/release build/tests tools/findings build/arm64 $(addprefix build/,$(releases))
 busy:
-compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) platform/replay seeds/linux simulations \
+compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) bugs/causes platform/replay seeds/linux simulations \
 	$(call size,$(references) ignored,$(seeded-crates) seeds/root simulations/herd) $(threaded) solutions/hashicorp \
 	cpython/all servers compose $(addprefix python/,$(sweep-files)) $(sampled-tests) $(safe-systems) safe/bank ext4 \
 	slurm

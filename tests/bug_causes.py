@@ -105,7 +105,10 @@ def grade(words: list[str]) -> None:
         return cause
 
     began = resource.getrusage(resource.RUSAGE_SELF).ru_utime
-    with mock.patch.object(ScriptTester, "find_cause", measured), contextlib.redirect_stdout(io.StringIO()) as said:
+    with (
+        mock.patch.object(ScriptTester, "find_cause", measured),
+        contextlib.redirect_stdout(io.StringIO()) as said,
+    ):
         Grading([*words, "--jobs=1", "--runs=none", "--costs"]).main()
     print(said.getvalue(), OUTCOME + json.dumps(found[0] if found else ["", 1, 0]), sep="\n")
 
@@ -120,7 +123,9 @@ def measure(bug: bugs.WrongSolution, is_verbose: bool) -> tuple[bool, float]:
         faulty = functions(faulty_lines(bug, original))
         words = ["--lab", bug.lab, str(bug.submission), "--failures", str(folder / "failures"), "--fail-fast"]
         words += [f"-k={test.partition('#')[0]}" for test in tests[:1]]
-        said = subprocess.run([sys.executable, __file__, "--grade", *words], capture_output=True, text=True, check=True)
+        said = subprocess.run(
+            [sys.executable, __file__, "--grade", *words], capture_output=True, text=True, check=True
+        )
     output, _, outcome = said.stdout.rpartition(OUTCOME)
     text, before, seconds = json.loads(outcome)
     named = set(re.findall(r":\d+ in (?:[\w$()*]+\.)*(\w+)", text))
@@ -138,8 +143,12 @@ def measure(bug: bugs.WrongSolution, is_verbose: bool) -> tuple[bool, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("ovid", help="the program to grade with")
-    parser.add_argument("names", nargs="+", help="`first`, `second`, or bugs as tests/bugs.py --list names them")
-    parser.add_argument("--at-least", type=int, default=0, metavar="N", help="fail if fewer causes name their bug")
+    parser.add_argument(
+        "names", nargs="+", help="`first`, `second`, or bugs as tests/bugs.py --list names them"
+    )
+    parser.add_argument(
+        "--at-least", type=int, default=0, metavar="N", help="fail if fewer causes name their bug"
+    )
     parser.add_argument("--verbose", action="store_true", help="also print what the grader says")
     options = parser.parse_args()
     os.environ["OVID_BIN"] = os.path.abspath(options.ovid)
@@ -149,7 +158,9 @@ def main() -> None:
         parser.error(f"{name} is no wrong solution")
     rows = [measure(known[name], options.verbose) for name in names]
     count, cost = sum(row[0] for row in rows), statistics.median(row[1] for row in rows)
-    print(f"{count} of {len(rows)} causes name the faulty function; the median one costs {cost:.2f} times the runs before it")
+    print(
+        f"{count} of {len(rows)} name the faulty function; the median costs {cost:.2f} times the runs before"
+    )
     sys.exit(count < options.at_least)
 
 

@@ -581,7 +581,17 @@ def words_for_check(parser: argparse.ArgumentParser, options: argparse.Namespace
     return same_options(
         parser,
         options,
-        left_out | {"matrix", "mutants", "runs", "stop_at", "syscall_log", "failures", "shrink_seconds", "explain_all"},
+        left_out
+        | {
+            "matrix",
+            "mutants",
+            "runs",
+            "stop_at",
+            "syscall_log",
+            "failures",
+            "shrink_seconds",
+            "explain_all",
+        },
     )
 
 

@@ -73,5 +73,7 @@ class Cause:
                 lines.append(f"        and {more} more")
         lines += [f"  {condition}" for condition in self.conditions]
         if self.is_cut_short:
-            lines.append(f"  The experiments ended after {self.runs} runs, so this is only what is known so far.")
+            lines.append(
+                f"  The experiments ended after {self.runs} runs, so this is only what is known so far."
+            )
         return "\n".join(map(printable, lines))

@@ -104,7 +104,9 @@ class Experiments:
                 cause.conditions.append("The script passes without those lines.")
                 return Needs(cause, self._first(removed[0]), self._without(removed))
         line = self._first(removed[0])
-        needs = Needs(Cause(f"the failure needs the {_noun(line)} in {_quoted(line)}"), line, self._without(removed))
+        needs = Needs(
+            Cause(f"the failure needs the {_noun(line)} in {_quoted(line)}"), line, self._without(removed)
+        )
         needs.cause.conditions.append(
             f"The script passes without that {_noun(line)}."
             if len(removed) == 1
@@ -112,7 +114,9 @@ class Experiments:
         )
         self._vary(needs, line)
         # The rest of the budget goes to the other faults, so its end leaves nothing unfinished.
-        others = [step for step in reversed(injected) if step not in removed][: self.runs_max - len(self._outcomes)]
+        others = [step for step in reversed(injected) if step not in removed][
+            : self.runs_max - len(self._outcomes)
+        ]
         if needed := [step for step in others if self._try(self._without([step])) is Outcome.PASSES]:
             which = "the fault" if len(needed) == 1 else "any one of the faults"
             needs.cause.conditions.append(f"It also passes without {which} in {self._lines(needed)}.")
@@ -131,7 +135,9 @@ class Experiments:
                 text = f"{faults.KILL} {fault.ids()[0]} after {steps}"
                 changes.append(([text], f"the crash comes one step {word}"))
         elif _noun(line) == CRASH and not (line.verb and line.verb.does == lab_file.CRASH_LATER):
-            changes.append(([f"{SLEEP} {QUIET_MS}", line.text], f"the crash comes {QUIET_MS / 1000:g} s later"))
+            changes.append(
+                ([f"{SLEEP} {QUIET_MS}", line.text], f"the crash comes {QUIET_MS / 1000:g} s later")
+            )
         for new, change in changes:
             outcome = self._try(changed := [*self.lines[:at], *new, *self.lines[at + 1 :]])
             if outcome is Outcome.SAME:
@@ -144,7 +150,9 @@ class Experiments:
     def _of_commands(self, injected: Steps) -> Needs:
         """Finds the command after which the failure is there."""
         last = self._commands.get(self.last_line - 1)
-        steps = [step for step in self._steps if step not in injected and _may_be_cause(self._first(step), last)]
+        steps = [
+            step for step in self._steps if step not in injected and _may_be_cause(self._first(step), last)
+        ]
         passes, fails = self._bisect(injected, steps)
         cause = Cause("no fault is needed")
         if fails:
@@ -157,7 +165,9 @@ class Experiments:
         if passes < 0:
             return Needs(cause)
         needed = self._lines(steps[passes:fails])
-        cause.conditions.append(f"It passes without {needed} too." if spare else f"The script passes without {needed}.")
+        cause.conditions.append(
+            f"It passes without {needed} too." if spare else f"The script passes without {needed}."
+        )
         return Needs(cause, self._first(steps[passes]), self._without([*injected, *steps[passes:]]))
 
     def _bisect(self, removed: Steps, steps: Steps) -> tuple[int, int]:
@@ -199,13 +209,19 @@ def is_fault(line: Command) -> bool:
     if line.fault is not None:
         return line.fault.kind not in (faults.AWAIT, faults.HEAL, faults.RESUME)
     verb = line.verb
-    return verb is not None and (verb.does in (lab_file.CRASH, lab_file.CRASH_LATER) or verb.links == lab_file.CUT)
+    return verb is not None and (
+        verb.does in (lab_file.CRASH, lab_file.CRASH_LATER) or verb.links == lab_file.CUT
+    )
 
 
 def _may_be_cause(line: Command, last: Command | None) -> bool:
     """Without the question that shows the failure, a script would pass only for lack of evidence."""
     is_question = line.verb is not None and line.verb.answer is not None and not line.words
-    return line.verb is not None and not is_question and (last is None or line.line < last.line and line.to_send != last.to_send)
+    return (
+        line.verb is not None
+        and not is_question
+        and (last is None or (line.line < last.line and line.to_send != last.to_send))
+    )
 
 
 def _noun(line: Command) -> str:

@@ -54,7 +54,9 @@ def mark_cause(path: str, cause: Cause) -> None:
         lines = Path(path).read_bytes().splitlines(keepends=True)
         times = [json.loads(text)["at_ns"] for text in lines if text.endswith(b"\n")]
         index = bisect_right(times, at_ns + 999)
-        note = _note(max([at_ns, *times[:index][-1:]]), "master", cause.text().replace("Cause: ", "cause: ", 1))
+        note = _note(
+            max([at_ns, *times[:index][-1:]]), "master", cause.text().replace("Cause: ", "cause: ", 1)
+        )
         Path(path).write_bytes(b"".join([*lines[:index], _encoded(note), *lines[index:]]))
 
 

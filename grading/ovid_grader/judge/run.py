@@ -108,7 +108,9 @@ class Runner:
     left: int = 0  # tests that have not ended
     over: Finding | None = None  # why no further test runs
     trial: tuple[str, str] | None = None  # for servers that seem never to answer
-    order: list[Case] = field(default_factory=list)  # in which the tests begin, if not as `grade_all` gets them
+    order: list[Case] = field(
+        default_factory=list
+    )  # in which the tests begin, if not as `grade_all` gets them
     _has_cause: set[bool] = field(default_factory=set)  # whether a written and a generated test have got one
 
     def __post_init__(self) -> None:
@@ -366,7 +368,12 @@ class Runner:
 
     def _cause(self, test: Case, failed: Attempt, kept: Kept) -> Cause | None:
         """Experiments cost runs, so a badly broken submission gets only two causes."""
-        if self.settings.causes == NO_CAUSES or test.is_hidden or failed.case is None or failed.is_unrepeatable:
+        if (
+            self.settings.causes == NO_CAUSES
+            or test.is_hidden
+            or failed.case is None
+            or failed.is_unrepeatable
+        ):
             return None
         if self.settings.causes == FIRST_CAUSES:
             kind = test.name.startswith(GENERATED)
@@ -464,7 +471,9 @@ class Runner:
                 for repetition in range(self.settings.repeat)
                 for number, case in enumerate(cases)
             ]
-            for number, repetition, case in sorted(runs, key=lambda run: (run[2].is_hidden, run[1], places[run[2].name])):
+            for number, repetition, case in sorted(
+                runs, key=lambda run: (run[2].is_hidden, run[1], places[run[2].name])
+            ):
                 futures[pool.submit(self._grade_unless_failed, case)] = number, repetition
             waiting = set(futures)
             while waiting:

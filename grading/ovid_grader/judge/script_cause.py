@@ -22,7 +22,15 @@ from ovid_master.trace import report
 
 # A failure gets as many experiments as its shrinking had runs, within these bounds.
 RUNS_MIN, RUNS_MAX = 6, 20
-HOLDS_UP = (faults.DELAY, faults.PARK, faults.UNPARK, faults.PARTITION, faults.PAUSE, faults.MERGE, faults.SPLIT)
+HOLDS_UP = (
+    faults.DELAY,
+    faults.PARK,
+    faults.UNPARK,
+    faults.PARTITION,
+    faults.PAUSE,
+    faults.MERGE,
+    faults.SPLIT,
+)
 
 
 @dataclass
@@ -49,14 +57,23 @@ class Inquiry:
         """None if only the script's expected output shows the failure, which suits no other script."""
         if _symptom(self.failed) is None:
             return None
-        shrinker, runs_max = Shrinker(self.lab, lambda _: None, 1, 0), min(max(RUNS_MIN, shrinking_runs), RUNS_MAX)
+        shrinker, runs_max = (
+            Shrinker(self.lab, lambda _: None, 1, 0),
+            min(max(RUNS_MIN, shrinking_runs), RUNS_MAX),
+        )
         hold_count, is_shrunk = holds.count(self._events), shrinking_runs > 0
-        needs = Experiments(shrinker, self._lines, self._last, hold_count, self._outcome, runs_max, is_shrunk).needs()
+        needs = Experiments(
+            shrinker, self._lines, self._last, hold_count, self._outcome, runs_max, is_shrunk
+        ).needs()
         since = self._moment(needs)
         periods = self._periods(needs, since)
         # This is also the control: without any change, the experiments' script must fail.
         part_seconds = max(self._seconds(), 1e-3) / PARTS
-        renewals = [*(each.begin for each in periods), *(part * part_seconds for part in range(PARTS)), since or 0.0]
+        renewals = [
+            *(each.begin for each in periods),
+            *(part * part_seconds for part in range(PARTS)),
+            since or 0.0,
+        ]
         control = self.run_with_trail(self._case(self._lines, self.failed), renewals)
         needs.cause.runs += 1
         if control.virtual is None or _symptom(control) != _symptom(self.failed):
@@ -67,7 +84,9 @@ class Inquiry:
 
     def _case(self, lines: list[str], like: Attempt) -> Case:
         assert like.case is not None
-        return replace(like.case, script="".join(f"{line}\n" for line in lines), expected=lab_model.PROMISES_ONLY)
+        return replace(
+            like.case, script="".join(f"{line}\n" for line in lines), expected=lab_model.PROMISES_ONLY
+        )
 
     def _seconds(self) -> float:
         """Until the failure."""
@@ -77,7 +96,11 @@ class Inquiry:
     def _hash(self, attempt: Attempt) -> str | None:
         """Of the run up to the last line that it has in common with the experiments."""
         events = attempt.virtual.events if attempt.virtual else []
-        begun = (each for each in reversed(events) if each["event"] == "command" and each["line"] <= len(self._lines))
+        begun = (
+            each
+            for each in reversed(events)
+            if each["event"] == "command" and each["line"] <= len(self._lines)
+        )
         return next((each.get("hash") for each in begun), None)
 
     def _outcome(self, lines: list[str]) -> Outcome:
@@ -127,7 +150,9 @@ class Inquiry:
         elif since is not None and needs.varied:
             periods.append(trace.before_crash(since))
         if (answer := self._wrong_answer()) and self.failed.violation:
-            words = sorted(re.findall("`([^`]+)`", self.failed.violation.text), key=lambda it: it not in answer.text)
+            words = sorted(
+                re.findall("`([^`]+)`", self.failed.violation.text), key=lambda it: it not in answer.text
+            )
             periods += [trace.arrival(word, answer.server, since or 0.0, answer.at) for word in words[:1]]
             periods.append(trace.before(answer.server, answer.at, f"said {quoted(answer.text)}"))
         return list({(each.server, each.begin): each for each in periods if each}.values())
@@ -140,5 +165,7 @@ class Inquiry:
 
 def _symptom(attempt: Attempt) -> tuple[str, str | None] | None:
     """The broken promise, or else the master's first problem."""
-    blamed = [each for each in attempt.findings if each.blame is Blame.SUBMISSION and each.kind != WRONG_OUTPUT]
+    blamed = [
+        each for each in attempt.findings if each.blame is Blame.SUBMISSION and each.kind != WRONG_OUTPUT
+    ]
     return (blamed[0].kind, blamed[0].promise) if blamed and attempt.cause is None else None

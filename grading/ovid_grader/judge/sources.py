@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from operator import eq
 from pathlib import Path, PurePath
 
 from ovid_grader.judge.cause import Line
@@ -14,7 +15,8 @@ TOP_LEVEL = "the top level"
 FUNCTION = re.compile(
     r"(?:[\w()]+ )*?(?:def|fn|func(?: \([^)]*\))?) (\w+)[(<\[]"
     r"|(?!(?:else|return|new|throw|try|case|go|defer|if|for|switch|match|while)\b)"
-    r"(?:[\w<>\[\]?,.:*&]+[ *&]+)*(?!(?:if|for|while|switch|catch|synchronized|func)\b)([\w:~]+)\([^;=>]*[{,()]$"
+    r"(?:[\w<>\[\]?,.:]+[ *&]+)*(?!(?:if|for|while|switch|catch|synchronized|func)\b)"
+    r"([\w:~]+)\((?![^;]*->)[^;=]*[{,()]$"
 )
 LOOP = re.compile(r"(?:while|for)\b")
 # These continue the line before them, or say nothing about the nesting.
@@ -45,8 +47,8 @@ class Sources:
 
     def _read(self, file: PurePath) -> tuple[str, list[str]] | None:
         """The program knows the file by the path that it had in the sandbox, or by its Java package."""
-        candidates = self._paths.get(file.name, [])
-        best = max(candidates, key=lambda it: len(os.path.commonprefix([it.parts[::-1], file.parts[::-1]])), default=None)
+        candidates = sorted(self._paths.get(file.name, []))
+        best = max(candidates, key=lambda it: sum(map(eq, it.parts[::-1], file.parts[::-1])), default=None)
         path = Path(self._folder, best or "")
         try:
             if best is None or path.is_symlink() or not path.is_file() or path.stat().st_size > BYTES_MAX:

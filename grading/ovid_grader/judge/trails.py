@@ -63,13 +63,21 @@ class Trace:
 
     def before_crash(self, since: float) -> Period | None:
         """The last work of the next server that crashes."""
-        crash = next((each for each in self._events if each["event"] == "crash" and each["at"] >= since), None)
+        crash = next(
+            (each for each in self._events if each["event"] == "crash" and each["at"] >= since), None
+        )
         if crash is None:
             return None
-        own = (each for each in reversed(self._events) if each["server"] == crash["server"] and each["at"] <= crash["at"])
+        own = (
+            each
+            for each in reversed(self._events)
+            if each["server"] == crash["server"] and each["at"] <= crash["at"]
+        )
         last = next((each for each in own if each["event"] in ("send", "answer")), None)
         gap = f"{(crash['at'] - last['at']) * 1000:.1f} ms before its crash" if last else ""
-        return last and self.before(int(last["server"]), last["at"], f"sent {quoted(str(last.get('text')))} {gap}")
+        return last and self.before(
+            int(last["server"]), last["at"], f"sent {quoted(str(last.get('text')))} {gap}"
+        )
 
     def arrival(self, word: str, server: int, since: float, until: float) -> Period | None:
         """The first input with a word from a moment on, or else the last one before."""
@@ -85,13 +93,16 @@ class Trace:
 
     def late_message(self, since: float, until: float) -> Period | None:
         """Of the messages that are held up in this time, the first of the rarest kind. Heartbeats say little."""
-        sent = {(each["server"], str(each.get("id"))): each for each in self._events if each["event"] == "send"}
+        sent = {
+            (each["server"], str(each.get("id"))): each for each in self._events if each["event"] == "send"
+        }
         counts = Counter(str(each.get("kind")) for each in sent.values())
         late = [
             (each, each["at"] - send["at"])
             for each in self._events
             if each["event"] == "receive" and since <= each["at"] <= until
-            if (send := sent.get((str(each.get("from")), str(each.get("id"))))) and each["at"] - send["at"] > LATE_SECONDS
+            if (send := sent.get((str(each.get("from")), str(each.get("id")))))
+            and each["at"] - send["at"] > LATE_SECONDS
         ]
         if not late:
             return None
@@ -127,10 +138,14 @@ class Trail:
         begin, end = round(period.begin, 6), round(period.end, 6)
         lines = [line for at, server, line in self._visits if server == period.server and begin <= at <= end]
         usual = ROUTINE_SHARE * max(self._counts.values(), default=0)
-        stack = _by_function([line for line in lines if period.shows_routine or self._counts[line] < usual] or lines)
+        stack = _by_function(
+            [line for line in lines if period.shows_routine or self._counts[line] < usual] or lines
+        )
         rarest = sorted(stack, key=self._counts.__getitem__)[:LINES_SHOWN]
         stack.sort(key=lambda line: line not in rarest)
-        return Place(f"at {period.at:.3f} s", f"server {period.server}", period.action + ":" * bool(stack), stack)
+        return Place(
+            f"at {period.at:.3f} s", f"server {period.server}", period.action + ":" * bool(stack), stack
+        )
 
     def difference(self, passing: Trail, since: float, until: float) -> Place | None:
         """What only this run reaches in a time. The lines that the other run never reaches come first."""
@@ -138,7 +153,9 @@ class Trail:
             return None
         ever = {line for *_, line in passing._visits}
         later = {line for at, _, line in passing._visits if at >= since}
-        own = [(server, line) for at, server, line in self._visits if since <= at <= until and line not in later]
+        own = [
+            (server, line) for at, server, line in self._visits if since <= at <= until and line not in later
+        ]
         own.sort(key=lambda each: each[1] in ever)
         if not own:
             return None

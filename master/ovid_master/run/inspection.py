@@ -51,7 +51,9 @@ def report_threads(grid: Grid) -> None:
     last = virtual.engine.ask("last_hold") if virtual.is_preempted else None
     if last:
         began = last["at_us"] / 1e6
-        out.event(report.LAST_HOLD, server=last["host"], number=last["number"], began=began, text=last["text"])
+        out.event(
+            report.LAST_HOLD, server=last["host"], number=last["number"], began=began, text=last["text"]
+        )
     # The search traces a script again when it has failed.
     if out.problem_count or (last and out.capture):
         found = virtual.engine.ask("deadlocks") or []

@@ -3,12 +3,14 @@
 import json
 import os
 import re
+import signal
+import subprocess
 from pathlib import Path
 
 import packages  # noqa: F401
-from grading_support import DEFAULT_CLOCK
+from grading_support import DEFAULT_CLOCK, running, wait_for
 from scripts.test_virtual_time import InVirtualTime
-from systems import CHECKOUT, ECHO, LISTEN, InFolder
+from systems import CHECKOUT, ECHO, LISTEN, OVID, InFolder
 
 CI_PYTHON = CHECKOUT / "target/ci-python/bin/python"
 
@@ -215,6 +217,18 @@ class FirstEvidence(WithPage):
         self.put("ping.py", ping)
         check = "python3 ping.py; echo >>tries; [ $(wc -l <tries) = 3 ]"
         self.check_first("exit status 1", self.opening(f'[test]\ncheck = "{check}"', status=0))
+
+    def test_an_interrupted_run_has_not_failed(self):
+        mark = f"spin-{os.getpid()}"
+        self.put("system.toml", f'[test]\ntimeout = 99999\nonce = "sh {mark}"')
+        self.put(mark, "while sleep 0.001; do :; done")
+        with subprocess.Popen(
+            [OVID, "test", "--seed=1"], cwd=self.folder, stdout=subprocess.DEVNULL
+        ) as process:
+            self.assertTrue(wait_for(lambda: running(mark)))
+            process.send_signal(signal.SIGINT)
+        page = Page(self.folder / "store/latest/failure.html")
+        self.assertEqual((len(page.find("interrupted: ")), page.find("failed: ")), (1, []))
 
     def test_the_last_activity_of_a_command_that_hangs(self):
         page, place = self.opening('[test]\ntimeout = 9\nrun = "echo waiting; sleep 99"')

@@ -80,7 +80,7 @@ class Races(InFolder):
         command = shlex.split(re.search(r"to run it: .*grading\.py (.*)", found)[1])
         for text in (found, self.grade(*command)):
             self.assertRegex(
-                text, r"last hold: on server \d, at [\d.]+ s, thread \d+ was held for .* at main\.go"
+                text, r"Cause: .* held up\n +at [\d.]+ s +server \d +thread \d+ was held for .* at main\.go"
             )
             self.assertRegex(text, r"perhaps in a deadlock:\n +goroutine .*\n +main\.go:\d+ in main\.")
 

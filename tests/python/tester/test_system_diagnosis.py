@@ -86,3 +86,12 @@ class Limits(InFolder):
         self.assertIn("raise `output-limit`", self.ovid("--seed", 1, status=2))
         self.edit("system.toml", "limit = 1", "limit = 2")
         self.ovid("--seed", 1, status=0)
+
+
+class Pace(InFolder):
+    def test_a_script_in_place_of_python_is_named_once_if_it_starts_many_programs(self):
+        command = ["--", "sh", "-c", "for n in $(seq 25); do ./python3; done"]
+        for programs, count in ((5, 1), (1, 0)):
+            self.put("python3", "#!/bin/sh\n" + "/bin/true\n" * programs)
+            (self.folder / "python3").chmod(0o755)
+            self.assertEqual(self.ovid("--seed=1", *command, status=0).count("`python3` is a script"), count)

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
-use ovid_engine::{Costs, Engine, coarse_now};
+use ovid_engine::{Costs, Engine, Work, coarse_now};
 
 use crate::process::{is_time_up, note_last_position};
 
@@ -66,6 +66,9 @@ impl Pace {
             self.stop.store(true, Ordering::Relaxed);
             return;
         }
+        if let Some(text) = describe_wrapper().filter(|_| !self.has_explained.swap(true, Ordering::Relaxed)) {
+            return self.bar.suspend(|| print_note(&text));
+        }
         if took < LOG_INTERVAL || took <= reached * 4 || self.has_explained.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -78,6 +81,17 @@ impl Pace {
         let text = [vec![heading], engine.describe_busiest(name)].concat().join("\n");
         self.bar.suspend(|| print_note(&text));
     }
+}
+
+/// The script of a version manager, such as pyenv's, runs a dozen programs each time before Python starts.
+fn describe_wrapper() -> Option<String> {
+    let starts = Some(Work::Wrapper.total()).filter(|&it| it >= WRAPPER_STARTS_MIN)?;
+    let programs = Some(Work::Execution.total()).filter(|&it| it >= starts * PROGRAMS_PER_WRAPPER_MIN)?;
+    Some(format!(
+        "Much of the time may go to starting Python: `python3` is a script here, such as pyenv's. The runs have \
+         started it {starts} times, and {programs} programs in all. To avoid that, put Python's own folder first \
+         on PATH."
+    ))
 }
 
 /// A bar that counts the virtual seconds of `runs` runs. It disappears when it is dropped.
@@ -106,3 +120,5 @@ pub fn real_now() -> Instant {
 }
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const WRAPPER_STARTS_MIN: u64 = 20;
+const PROGRAMS_PER_WRAPPER_MIN: u64 = 5;

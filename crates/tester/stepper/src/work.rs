@@ -36,6 +36,7 @@ kinds! {
     Skip Runs "starts of Python skipped";
     Fork Runs "processes forked";
     Execution Runs "programs executed";
+    Wrapper Runs "scripts executed in place of Python";
     CodeByte Runs "bytes of code rewritten";
     RoundTrip Runs "round trips of the master";
     LateReply Runs "round trips forced by the real clock";
@@ -58,6 +59,12 @@ impl Work {
     /// Counts one piece of work.
     pub fn count(self) {
         self.add(1);
+    }
+
+    /// How much of it this process has done.
+    pub fn total(self) -> u64 {
+        let threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
+        threads.iter().map(|counts| counts[self as usize].load(Relaxed)).sum()
     }
 
     pub(crate) fn add(self, amount: u64) {

@@ -16,6 +16,7 @@ use super::procfs::Procfs;
 use super::tracee::Errno;
 use super::view::{Last, Resolved, bytes};
 use super::{Interceptor, ProcessIds, Rewrite};
+use crate::Work;
 use crate::files::Ino;
 use crate::files::inode::Attributes;
 
@@ -109,6 +110,9 @@ impl Interceptor {
             file = interpreter;
             words.splice(0..0, line);
         }
+        if scripts > 0 && is_named_like_python(name) {
+            Work::Wrapper.count();
+        }
         if scripts == 0 || file.is_native {
             return Ok(file);
         }
@@ -130,6 +134,12 @@ impl Interceptor {
         rewrite.arguments[place] = self.stash(rewrite, &vector)?;
         Ok(file)
     }
+}
+
+/// As `python`, `python3` and `python3.12` are.
+fn is_named_like_python(path: &[u8]) -> bool {
+    let version = path.rsplit(|&byte| byte == b'/').next().and_then(|name| name.strip_prefix(b"python"));
+    version.is_some_and(|it| it.iter().all(|&byte| byte == b'.' || byte.is_ascii_digit()))
 }
 
 /// The interpreter of an executable script, and its argument if it has one.

@@ -63,6 +63,7 @@ OUTCOME = "outcome: "
 
 def faulty_lines(bug: bugs.WrongSolution, original: Path) -> Iterator[tuple[str, list[str], int]]:
     """Each with its file's name and lines. `original` is the submission from before `prepare`."""
+    base: Path | None
     if patches.find(str(original)):
         patch = patches.read(str(original))
         base, files = patch.base, {name: (data or b"").decode() for name, data in patch.files.items()}
@@ -109,7 +110,7 @@ def grade(words: list[str]) -> None:
         mock.patch.object(ScriptTester, "find_cause", measured),
         contextlib.redirect_stdout(io.StringIO()) as said,
     ):
-        Grading([*words, "--jobs=1", "--runs=none", "--costs"]).main()
+        Grading([*words, "--jobs=1", "--costs"]).main()
     print(said.getvalue(), OUTCOME + json.dumps(found[0] if found else ["", 1, 0]), sep="\n")
 
 
@@ -122,7 +123,7 @@ def measure(bug: bugs.WrongSolution, is_verbose: bool) -> tuple[bool, float]:
         bug.prepare(folder)
         faulty = functions(faulty_lines(bug, original))
         words = ["--lab", bug.lab, str(bug.submission), "--failures", str(folder / "failures"), "--fail-fast"]
-        words += [f"-k={test.partition('#')[0]}" for test in tests[:1]]
+        words += [f"--runs={folder}/runs", *(f"-k={test.partition('#')[0]}" for test in tests[:1])]
         said = subprocess.run(
             [sys.executable, __file__, "--grade", *words], capture_output=True, text=True, check=True
         )

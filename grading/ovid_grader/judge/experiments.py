@@ -59,11 +59,11 @@ class Experiments:
     def __post_init__(self) -> None:
         commands = read_through(encode("\n".join(self.lines)), self.shrinker.lab)
         self._commands = {number - 1: each for number, each in commands if isinstance(each, Command)}
-        self._steps = self.shrinker.steps(self.lines)
+        self._steps = [step for step in self.shrinker.steps(self.lines) if min(step) in self._commands]
 
     def needs(self) -> Needs:
         """Runs them."""
-        injected = [step for step in self._steps if is_fault(self._first(step))]
+        injected = [step for step in self._steps if _is_fault(self._first(step))]
         if not (needs := self._of_holds()):
             is_plain = not injected or self._try(self._without(injected)) is Outcome.SAME
             needs = self._of_commands(injected) if is_plain else self._of_faults(injected)
@@ -114,9 +114,8 @@ class Experiments:
         )
         self._vary(needs, line)
         # The rest of the budget goes to the other faults, so its end leaves nothing unfinished.
-        others = [step for step in reversed(injected) if step not in removed][
-            : self.runs_max - len(self._outcomes)
-        ]
+        others = [step for step in reversed(injected) if step not in removed]
+        del others[self.runs_max - len(self._outcomes) :]
         if needed := [step for step in others if self._try(self._without([step])) is Outcome.PASSES]:
             which = "the fault" if len(needed) == 1 else "any one of the faults"
             needs.cause.conditions.append(f"It also passes without {which} in {self._lines(needed)}.")
@@ -204,7 +203,12 @@ class Experiments:
         return f"line{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
 
 
-def is_fault(line: Command) -> bool:
+def quoted(text: str) -> str:
+    """The beginning of a line or a message."""
+    return f"`{text[:CHARACTERS_MAX]}{'…' * (len(text) > CHARACTERS_MAX)}`"
+
+
+def _is_fault(line: Command) -> bool:
     """Whether a line crashes a server or disturbs the network."""
     if line.fault is not None:
         return line.fault.kind not in (faults.AWAIT, faults.HEAL, faults.RESUME)
@@ -233,8 +237,3 @@ def _noun(line: Command) -> str:
 
 def _quoted(line: Command) -> str:
     return f"line {line.line}, {quoted(line.text)}"
-
-
-def quoted(text: str) -> str:
-    """The beginning of a line or a message."""
-    return f"`{text[:CHARACTERS_MAX]}{'…' * (len(text) > CHARACTERS_MAX)}`"

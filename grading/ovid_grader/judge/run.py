@@ -34,7 +34,7 @@ from ovid_grader.judge.marks import mark_attempt
 from ovid_grader.judge.script_run import ScriptTester
 from ovid_grader.judge.system_calls import CallDiagnosis
 from ovid_grader.judge.system_run import SystemTester
-from ovid_grader.judge.tester import FIRST_CAUSES, LAB_PACE, NO_CAUSES, Attempt, Tester
+from ovid_grader.judge.tester import ALL_CAUSES, FIRST_CAUSES, LAB_PACE, Attempt, Tester
 from ovid_grader.judge.verdict import INTERRUPTION
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.lab_folder import ScriptLab
@@ -336,8 +336,8 @@ class Runner:
                 result.checks.hash = shown.virtual.fingerprint
         try:
             result.failed = case
-            if cause := self._cause(result.case, shown, kept):
-                result.findings[:0] = [Finding.of_cause(cause), *self._passing(result.case, cause, shown)]
+            if self._deserves_cause(result.case, shown):
+                self._add_cause(result, shown, kept)
             if case.is_hidden:
                 text = "no trace or script of a hidden test is saved without --show-hidden"
                 result.findings += [for_operator(NOTE, text)] if traces or not case.path else []
@@ -366,22 +366,25 @@ class Runner:
         is_in_vain = result.verdict != WRONG and self.tester.has_search(result.case)
         return saved or self.settings.repeat_command(result.case) + " --search 0" * is_in_vain
 
-    def _cause(self, test: Case, failed: Attempt, kept: Kept) -> Cause | None:
+    def _deserves_cause(self, test: Case, failed: Attempt) -> bool:
         """Experiments cost runs, so a badly broken submission gets only two causes."""
-        if (
-            self.settings.causes == NO_CAUSES
-            or test.is_hidden
-            or failed.case is None
-            or failed.is_unrepeatable
-        ):
-            return None
-        if self.settings.causes == FIRST_CAUSES:
-            kind = test.name.startswith(GENERATED)
-            self._wait_for_earlier(test, lambda: kind in self._has_cause)
-            if kind in self._has_cause:
-                return None
-            self._has_cause.add(kind)
-        return self.tester.find_cause(failed, kept.runs)
+        if test.is_hidden or failed.case is None or failed.is_unrepeatable:
+            return False
+        if self.settings.causes != FIRST_CAUSES:
+            return self.settings.causes == ALL_CAUSES
+        kind = test.name.startswith(GENERATED)
+        self._wait_for_earlier(test, lambda: kind in self._has_cause)
+        is_first = kind not in self._has_cause
+        self._has_cause.add(kind)
+        return is_first
+
+    def _add_cause(self, result: Result, failed: Attempt, kept: Kept) -> None:
+        try:
+            if cause := self.tester.find_cause(failed, kept.runs):
+                result.findings[:0] = [Finding.of_cause(cause), *self._passing(result.case, cause, failed)]
+        # A lab's model can fail on a script that its author never saw. The verdict must not depend on that.
+        except (Exception, SystemExit) as error:
+            result.findings += notes(f"the search for the cause failed: {type(error).__name__}: {error}")
 
     def _passing(self, test: Case, cause: Cause, failed: Attempt) -> list[Finding]:
         """Puts the nearest passing script among the files of the test, as a test of its own."""

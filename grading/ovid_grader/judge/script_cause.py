@@ -1,4 +1,4 @@
-"""Finds the cause of a failed script: experiments.py says what the failure needs, and trails.py in which code."""
+"""Finds the cause of a failed script: experiments.py says what the failure needs, and line_logs.py in which code."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from ovid_grader.judge import failures, holds
 from ovid_grader.judge.cause import Cause, Place
 from ovid_grader.judge.experiments import Experiments, Needs, Outcome, quoted
 from ovid_grader.judge.findings import WRONG_OUTPUT, Blame
+from ovid_grader.judge.line_logs import PARTS, LineLog, Period, Trace
 from ovid_grader.judge.shrink import Shrinker
 from ovid_grader.judge.sources import Sources
 from ovid_grader.judge.tester import Attempt
-from ovid_grader.judge.trails import PARTS, Period, Trace, Trail
 from ovid_grader.lab import history, lab_model
 from ovid_grader.lab.cases import Case
 from ovid_master.script import faults, lab_file, labs
@@ -22,15 +22,8 @@ from ovid_master.trace import report
 
 # A failure gets as many experiments as its shrinking had runs, within these bounds.
 RUNS_MIN, RUNS_MAX = 6, 20
-HOLDS_UP = (
-    faults.DELAY,
-    faults.PARK,
-    faults.UNPARK,
-    faults.PARTITION,
-    faults.PAUSE,
-    faults.MERGE,
-    faults.SPLIT,
-)
+# The faults that make messages late.
+HOLDS_UP = {*faults.LASTING, faults.UNPARK, faults.PAUSE}
 
 
 @dataclass
@@ -40,8 +33,8 @@ class Inquiry:
     lab: labs.Lab | lab_file.LabFile
     failed: Attempt  # in virtual time, and with its trace
     run: Callable[[Case], Attempt]
-    # Runs a script with the master's `--trail` at these times.
-    run_with_trail: Callable[[Case, list[float]], Attempt]
+    # Runs a script with the master's `--line-log` at these times.
+    run_with_line_log: Callable[[Case, list[float]], Attempt]
     sources: Sources
     _passes: dict[tuple[str, ...], Attempt] = field(default_factory=dict)
 
@@ -57,29 +50,28 @@ class Inquiry:
         """None if only the script's expected output shows the failure, which suits no other script."""
         if _symptom(self.failed) is None:
             return None
-        shrinker, runs_max = (
-            Shrinker(self.lab, lambda _: None, 1, 0),
-            min(max(RUNS_MIN, shrinking_runs), RUNS_MAX),
-        )
-        hold_count, is_shrunk = holds.count(self._events), shrinking_runs > 0
         needs = Experiments(
-            shrinker, self._lines, self._last, hold_count, self._outcome, runs_max, is_shrunk
+            Shrinker(self.lab, lambda _: None, jobs=1, seconds=0),
+            self._lines,
+            self._last,
+            holds.count(self._events),
+            self._outcome,
+            runs_max=min(max(RUNS_MIN, shrinking_runs), RUNS_MAX),
+            is_shrunk=shrinking_runs > 0,
         ).needs()
         since = self._moment(needs)
         periods = self._periods(needs, since)
-        # This is also the control: without any change, the experiments' script must fail.
         part_seconds = max(self._seconds(), 1e-3) / PARTS
-        renewals = [
-            *(each.begin for each in periods),
-            *(part * part_seconds for part in range(PARTS)),
-            since or 0.0,
-        ]
-        control = self.run_with_trail(self._case(self._lines, self.failed), renewals)
+        renewals = [each.begin for each in periods] + [part * part_seconds for part in range(PARTS)]
+        # This is also the control: without any change, the experiments' script must fail.
+        control = self.run_with_line_log(self._case(self._lines, self.failed), [*renewals, since or 0.0])
         needs.cause.runs += 1
         if control.virtual is None or _symptom(control) != _symptom(self.failed):
             return None
         if self._hash(control) == self._hash(self.failed):
-            self._add_places(needs, since, periods, Trail(control.virtual.events, self.sources, part_seconds))
+            self._add_places(
+                needs, since, periods, LineLog(control.virtual.events, self.sources, part_seconds)
+            )
         return needs.cause
 
     def _case(self, lines: list[str], like: Attempt) -> Case:
@@ -112,29 +104,31 @@ class Inquiry:
             return Outcome.PASSES
         return Outcome.SAME if _symptom(attempt) == _symptom(self.failed) else Outcome.UNKNOWN
 
-    def _add_places(self, needs: Needs, since: float | None, periods: list[Period], trail: Trail) -> None:
+    def _add_places(
+        self, needs: Needs, since: float | None, periods: list[Period], line_log: LineLog
+    ) -> None:
         cause = needs.cause
         if needs.is_hold:
             hold = next(each for each in self._events if each["event"] == report.LAST_HOLD)
             cause.places.append(Place(f"at {since:.3f} s", f"server {hold['server']}", hold["text"]))
         if since is not None:
             cause.moment = f"before@{since:.6f}"
-        if since is not None and needs.passing and not (needs.is_hold or trail.is_empty):
+        if since is not None and needs.passing and not (needs.is_hold or line_log.is_empty):
             known = self._passes[tuple(needs.passing)]
-            again = self.run_with_trail(self._case(needs.passing, known), [since])
+            again = self.run_with_line_log(self._case(needs.passing, known), [since])
             cause.runs += 1
             if again.correct and again.virtual:
-                passing = Trail(again.virtual.events, self.sources, math.inf)
+                passing = LineLog(again.virtual.events, self.sources, math.inf)
                 until = min(self._seconds(), again.seconds)
-                cause.places += filter(None, [trail.difference(passing, since, until)])
-        cause.places += map(trail.place, sorted(periods, key=lambda each: each.at))
+                cause.places += filter(None, [line_log.difference(passing, since, until)])
+        cause.places += map(line_log.place, sorted(periods, key=lambda each: each.at))
 
     def _moment(self, needs: Needs) -> float | None:
         """When the failing and the passing run begin to differ."""
         if needs.line is None:
             return None
         if needs.is_hold:
-            return next(each["began"] for each in self._events if each["event"] == report.LAST_HOLD)
+            return next(float(each["began"]) for each in self._events if each["event"] == report.LAST_HOLD)
         own = [each for each in self._events if each.get("line") == needs.line.line]
         # A line first waits for the answers to earlier ones.
         effects = [each for each in own if each["event"] in (history.FAULT, history.SENT, history.DIED)]

@@ -38,7 +38,7 @@ from ovid_grader.judge.script_cause import Inquiry
 from ovid_grader.judge.sessions import Sessions
 from ovid_grader.judge.sources import Sources
 from ovid_grader.judge.submission import Submission
-from ovid_grader.judge.tester import LAB_PACE, NO_CAUSES, NO_VISIT, Attempt, Search, Settings, Tester, Visit
+from ovid_grader.judge.tester import LAB_PACE, NO_VISIT, Attempt, Search, Settings, Tester, Visit
 from ovid_grader.lab import comparison, history, lab_model
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import History, Violation
@@ -175,7 +175,8 @@ class ScriptTester(Tester):
         is_traced: bool,
         logs_calls: bool = False,
         visit: Visit = NO_VISIT,
-        trail: Sequence[float] = (),
+        line_log: Sequence[float] = (),
+        needs_trace: bool = False,
     ) -> Attempt:
         logs_calls |= is_traced and self.wants_call_log(case)
         needs = self.lab.survey(case)
@@ -190,8 +191,7 @@ class ScriptTester(Tester):
             return Attempt.unavailable("this test injects faults, but the relay is unavailable")
         limits = replace(self.settings.limits, seconds=limit_seconds or self._limit_seconds(case))
         # The master looks for deadlocks in a traced run, even if only the model sees a failure.
-        needs_trace = logs_calls or holds.has_holds(case) or rounds.has_rounds(case.script)
-        needs_trace |= self.settings.causes != NO_CAUSES and case.seed is not None
+        needs_trace |= logs_calls or holds.has_holds(case) or rounds.has_rounds(case.script)
         traces_to = self.new_trace_folder(needs_trace) if is_traced else None
         with self._ports(case, relay) as held:
             if held:
@@ -199,7 +199,7 @@ class ScriptTester(Tester):
             longer, arguments = self._master_call(case, pace, relay, limits)
             arguments += ["--syscall-log"] * logs_calls + visit.flags.words()
             arguments += ["--unattended"] * visit.flags.is_interactive
-            arguments += [f"--trail={seconds:.6f}" for seconds in trail]
+            arguments += [f"--line-log={seconds:.6f}" for seconds in line_log]
             self._sessions.make_room()
             finished = self.submission.run(
                 visit.limits(longer), arguments, case.script, traces_to, relay, visit.console
@@ -295,14 +295,21 @@ class ScriptTester(Tester):
 
     def find_cause(self, failed: Attempt, shrinking_runs: int) -> Cause | None:
         """Varies the script."""
-        inquiry = Inquiry(
-            labs.find(self.lab.for_master),
-            failed,
-            lambda changed: self._rerun(failed, changed, True, False),
-            lambda known, times: self._in_new_sandbox(known, LAB_PACE, None, False, trail=times),
-            Sources(self.submission.built),
-        )
-        return inquiry.cause(shrinking_runs)
+        assert failed.case is not None
+        traced = failed
+        if failed.traces is None:
+            traced = self._in_new_sandbox(failed.case, LAB_PACE, None, True, needs_trace=True)
+        try:
+            return Inquiry(
+                labs.find(self.lab.for_master),
+                replace(failed, traces=traced.traces),
+                lambda changed: self._rerun(failed, changed, True, False),
+                lambda known, times: self._in_new_sandbox(known, LAB_PACE, None, False, line_log=times),
+                Sources(self.submission.built),
+            ).cause(shrinking_runs)
+        finally:
+            if traced is not failed:
+                traced.drop_traces()
 
     def _rerun(self, failed: Attempt, changed: Case, is_slow: bool, is_traced: bool) -> Attempt:
         """Runs a variation of a script that has failed."""

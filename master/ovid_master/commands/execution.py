@@ -48,7 +48,7 @@ def by_script(run: BaseRun, lines: Iterator[bytes]) -> None:
         if not run.execute(number, raw):
             break
     run.end()
-    inspection.report_trail(run.grid)
+    inspection.report_line_log(run.grid)
     inspection.report_threads(run.grid)
 
 

@@ -103,7 +103,7 @@ def make_parser() -> argparse.ArgumentParser:
     # The grader converts the capture itself, since its sandbox may have no ovid.
     parser.add_argument("--keep-capture", action="store_true", help=argparse.SUPPRESS)
     # Records the lines of code that the servers run, and records them anew from each of these seconds on.
-    parser.add_argument("--trail", type=float, action="append", help=argparse.SUPPRESS)
+    parser.add_argument("--line-log", type=float, action="append", help=argparse.SUPPRESS)
     parser.add_argument("--engine", type=Lent.from_text, help=argparse.SUPPRESS)
     servers.add_argument(
         "--server-folders",

@@ -62,8 +62,8 @@ def virtual_time_of(
     clock.current = virtual
     virtual.is_loss_total = options.total_loss
     virtual.logs_calls = options.syscall_log
-    if options.trail:
-        virtual.begin_trail(options.trail)
+    if options.line_log:
+        virtual.begin_line_log(options.line_log)
     return virtual
 
 

@@ -36,11 +36,11 @@ def report_failed_calls(grid: Grid, server: Server) -> None:
         grid.out.note("\n    | ".join(["its last failed system calls:", *calls]), server.id)
 
 
-def report_trail(grid: Grid) -> None:
-    """At the end of a run with `--trail`, records the lines of code that each step has run."""
+def report_line_log(grid: Grid) -> None:
+    """At the end of a run with `--line-log`, records the lines of code that each step has run."""
     virtual = grid.network.virtual
-    if virtual is not None and virtual.has_trail:
-        grid.out.event(report.TRAIL, steps=virtual.engine.ask("end_trail"))
+    if virtual is not None and virtual.has_line_log:
+        grid.out.event(report.LINE_LOG, steps=virtual.engine.ask("end_line_log"))
 
 
 def report_threads(grid: Grid) -> None:

@@ -81,7 +81,7 @@ class VirtualTime(Clock):
         self.on_stop: Callable[[], None] | None = None
         # Whether the servers' system calls go to a file in the folder of the trace. Set it before `attach`.
         self.logs_calls = False
-        self.has_trail = False
+        self.has_line_log = False
         self.is_preempted = False
         self.is_hold_awaited = False
         # The server whose step has ended a wait of the quorum schedule, and its number of steps in that wait.
@@ -115,10 +115,10 @@ class VirtualTime(Clock):
         """Lets later runs continue from here."""
         self.engine.tell("save")
 
-    def begin_trail(self, renewals: list[float]) -> None:
+    def begin_line_log(self, renewals: list[float]) -> None:
         """Lists the lines of code that the servers run, and lists them anew from each of these times on."""
-        self.has_trail = True
-        self.engine.tell("begin_trail", renewals_us=[round(each * SECOND_US) for each in renewals])
+        self.has_line_log = True
+        self.engine.tell("begin_line_log", renewals_us=[round(each * SECOND_US) for each in renewals])
 
     def set_paused(self, server: int, is_paused: bool) -> None:
         """A paused server gets no steps."""

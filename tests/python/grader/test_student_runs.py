@@ -32,7 +32,7 @@ class Handout(InSandbox):
 
     def grade(self, *words, status=1):
         done = subprocess.run(
-            [sys.executable, GRADER, ".", "--seeds=0", "--jobs=1", *words],
+            [sys.executable, GRADER, ".", "--seeds=0", "--jobs=1", "--shrink-seconds=0", *words],
             cwd=self.mine,
             env={**os.environ, "OVID_BIN": OVID},
             capture_output=True,
@@ -44,8 +44,9 @@ class Handout(InSandbox):
         return done.stderr + done.stdout
 
     def test_one_failure_is_explained_and_every_test_keeps_its_line(self):
-        said = self.grade()
+        said = self.grade("--shrink-seconds=1")
         self.assertEqual(self.ran, list(TESTS))
+        self.assertIn("Begin with 2-log/short:\n    Cause: no fault is needed", said)
         self.assertEqual(said.count("expected:"), 1)
         self.assertRegex(
             said, r"(?s)Begin with 2-log/short:\n.*expected:.*\n1-basics +1 +0 +0 +1/1\n2-log +0 +2 +0 +0/2\n"

@@ -9,11 +9,11 @@ mod dialling;
 mod gdb;
 mod holds;
 mod incidents;
+mod line_log;
 mod look;
 mod snapshot;
 mod stacks;
 mod stop;
-mod trail;
 
 use std::cell::{RefCell, RefMut};
 use std::io;
@@ -34,10 +34,10 @@ use self::debugging::Debuggers;
 pub use self::dialling::Exchange;
 use self::holds::Holds;
 use self::incidents::Incidents;
+use self::line_log::LineLog;
 pub use self::look::{Look, NamedHost, Sight};
 pub use self::snapshot::Snapshot;
 use self::stop::Stop;
-use self::trail::Trail;
 use crate::call_log::CallLog;
 use crate::network::{Interface, Network};
 use crate::numbers::{hash, whole_microseconds};
@@ -81,7 +81,7 @@ pub struct Engine {
     incidents: Incidents,
     debuggers: Debuggers,
     stop: Option<Stop>,
-    trail: Option<Trail>,
+    line_log: Option<LineLog>,
     steps: u64,
     busy_time: Duration,
     is_watching: bool,
@@ -179,7 +179,7 @@ impl Engine {
             incidents: Incidents::default(),
             debuggers: Debuggers::default(),
             stop: None,
-            trail: None,
+            line_log: None,
             steps: 0,
             busy_time: Duration::ZERO,
             is_watching: false,
@@ -479,13 +479,13 @@ impl Engine {
                 format!("it woke up {steps} times in {seconds:.0} s, probably because it polls in a loop");
             return self.fail(host, Event::Failed(why));
         }
-        self.renew_trail();
+        self.renew_line_log();
         self.aim_at_collision(host);
         let process = self.running.get_mut(&host).expect("only running programs are due");
         process.steps += 1;
         process.stepper.set_hold_count(self.holds.count);
         let result = process.stepper.step(self.now.as_nanos());
-        self.extend_trail(host);
+        self.extend_line_log(host);
         self.conclude_step(host, result);
         self.take_held_stacks(host);
     }

@@ -42,8 +42,8 @@ pub(crate) struct Table {
     omissions: SortedSet<&'static str>,
     /// The file and the number of each line.
     names: Vec<(Arc<str>, u32)>,
-    /// See [`Coverage::with_trail`].
-    trail: Option<Vec<LineId>>,
+    /// See [`Coverage::with_line_log`].
+    line_log: Option<Vec<LineId>>,
 }
 
 #[derive(Clone, Copy)]
@@ -75,16 +75,16 @@ impl Coverage {
 
     /// Measures all programs, and lists each line whenever a process reaches it for the first time since its
     /// start or since [`Stepper::renew_probes`](crate::Stepper::renew_probes).
-    pub fn with_trail() -> Self {
-        let table = Table { trail: Some(Vec::new()), ..Table::default() };
+    pub fn with_line_log() -> Self {
+        let table = Table { line_log: Some(Vec::new()), ..Table::default() };
         Self { table: Arc::new(Mutex::new(table)), is_thorough: true }
     }
 
     /// The files and numbers of the lines that have been listed since the last call, in order.
-    pub fn take_trail(&self) -> Vec<(Arc<str>, u32)> {
+    pub fn take_line_log(&self) -> Vec<(Arc<str>, u32)> {
         let mut table = self.lock();
-        let trail = table.trail.as_mut().map(std::mem::take).unwrap_or_default();
-        trail.into_iter().map(|LineId(id)| table.names[id as usize].clone()).collect()
+        let line_log = table.line_log.as_mut().map(std::mem::take).unwrap_or_default();
+        line_log.into_iter().map(|LineId(id)| table.names[id as usize].clone()).collect()
     }
 
     /// Measures the programs that the calling thread starts during `work`, as the run with this number. A
@@ -140,14 +140,14 @@ impl Run {
     pub(crate) fn load(&self, table: &mut Table, LineId(id): LineId) -> bool {
         let (loaded, reached) = &mut table.firsts[id as usize];
         *loaded = self.number.min(*loaded);
-        *reached > self.number || table.trail.is_some()
+        *reached > self.number || table.line_log.is_some()
     }
 
     /// Returns whether it is news.
     pub(crate) fn reach(&self, LineId(id): LineId) -> bool {
         let mut table = self.table();
-        if let Some(trail) = &mut table.trail {
-            trail.push(LineId(id));
+        if let Some(line_log) = &mut table.line_log {
+            line_log.push(LineId(id));
             return true;
         }
         let reached = &mut table.firsts[id as usize].1;

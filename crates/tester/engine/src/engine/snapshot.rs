@@ -77,7 +77,7 @@ impl Engine {
             incidents: self.incidents.clone(),
             debuggers: Debuggers::default(),
             stop: None,
-            trail: None,
+            line_log: None,
             call_log: None,
             failed_calls: self.failed_calls.clone(),
             ..*self

@@ -30,12 +30,12 @@ pub(super) fn answer(engine: &mut Engine, request: &Request) -> Option<Value> {
             json!({"agent": agent.map(|it| it.to_string()), "used": was_used, "failure": failure})
         }
         Request::StopAt { moment } => stop_at(engine, moment).err().into(),
-        Request::BeginTrail { renewals_us } => {
+        Request::BeginLineLog { renewals_us } => {
             let times = renewals_us.iter().map(|it| Time::from_nanos(it.saturating_mul(1000)));
-            engine.begin_trail(times.collect());
+            engine.begin_line_log(times.collect());
             Value::Null
         }
-        Request::EndTrail => engine.end_trail().map_or(Value::Null, |steps| {
+        Request::EndLineLog => engine.end_line_log().map_or(Value::Null, |steps| {
             let steps = steps.iter().map(|(at, host, lines)| {
                 let lines: Vec<_> = lines.iter().map(|(file, number)| (&**file, number)).collect();
                 json!([at.as_nanos() / 1000, host, lines])

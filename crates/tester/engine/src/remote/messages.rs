@@ -76,9 +76,9 @@ pub(super) enum Request {
     /// The result has the `host` and the `text` of each deadlock, or else is the text of an error.
     Deadlocks,
     /// Lists the lines of code that run, and lists them anew from each of these times on.
-    BeginTrail { renewals_us: Vec<u64> },
+    BeginLineLog { renewals_us: Vec<u64> },
     /// The result is null, or the time, the host and the lines of each step. A line is a file and a number.
-    EndTrail,
+    EndLineLog,
 
     /// Uses the terminal and the port that the process has inherited.
     Console,

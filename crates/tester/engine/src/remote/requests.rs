@@ -58,7 +58,7 @@ impl<'a> Master<'a> {
 
     /// `None` if the request is invalid.
     pub(super) fn answer(mut self, request: &Request) -> Option<Answer> {
-        let result = match self.engine.coverage_of_trail() {
+        let result = match self.engine.coverage_of_line_log() {
             Some(coverage) => coverage.measure(0, || self.carry_out(request)),
             None => self.carry_out(request),
         }?;

@@ -66,7 +66,7 @@ impl Stepper {
         self.kernel.observers.startup.set_cache(cache);
     }
 
-    /// Lets the [trail](crate::Coverage::with_trail) list again the lines that have already run.
+    /// Lets the [line log](crate::Coverage::with_line_log) list again the lines that have already run.
     pub fn renew_probes(&mut self) {
         for id in self.kernel.processes.ids() {
             self.kernel.observers.probes.renew(id, self.kernel.processes[&id].tracee);

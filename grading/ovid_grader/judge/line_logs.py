@@ -1,6 +1,6 @@
 """Finds the lines of the servers' code that belong to a cause.
 
-The failing script and a passing one run again with the master's `--trail`, which lists the lines that each
+The failing script and a passing one run again with the master's `--line-log`, which lists the lines that each
 step runs. Both runs are the same up to the line in which the scripts differ. So the code that afterwards runs in only
 one of them is the code that the fault or the command brings into play.
 """
@@ -87,9 +87,11 @@ class Trace:
             if each["server"] == str(server) and each["event"] in INPUTS and each["at"] <= until
             if word in str(each.get("text"))
         ]
-        event = next((each for each in inputs if each["at"] >= since), inputs[-1] if inputs else None)
-        source = f"in a message from {event['from']}" if event and "from" in event else "in a command"
-        return event and _work_on(event, f"got {quoted(word)} {source}", until)
+        if not inputs:
+            return None
+        event = next((each for each in inputs if each["at"] >= since), inputs[-1])
+        source = f"in a message from {event['from']}" if "from" in event else "in a command"
+        return _work_on(event, f"got {quoted(word)} {source}", until)
 
     def late_message(self, since: float, until: float) -> Period | None:
         """Of the messages that are held up in this time, the first of the rarest kind. Heartbeats say little."""
@@ -112,11 +114,11 @@ class Trace:
         return replace(work, shows_routine=True)
 
 
-class Trail:
-    """The lines that a run with `--trail` has listed."""
+class LineLog:
+    """The lines that a run with `--line-log` has listed."""
 
     def __init__(self, events: Events, sources: Sources, part_seconds: float) -> None:
-        steps = next((each["steps"] for each in events if each["event"] == report.TRAIL), None) or []
+        steps = next((each["steps"] for each in events if each["event"] == report.LINE_LOG), None) or []
         known = {(file, number) for *_, lines in steps for file, number in lines}
         named = {each: sources.line(*each) for each in known}
         self._visits = [
@@ -147,7 +149,7 @@ class Trail:
             f"at {period.at:.3f} s", f"server {period.server}", period.action + ":" * bool(stack), stack
         )
 
-    def difference(self, passing: Trail, since: float, until: float) -> Place | None:
+    def difference(self, passing: LineLog, since: float, until: float) -> Place | None:
         """What only this run reaches in a time. The lines that the other run never reaches come first."""
         if passing.is_empty:
             return None
@@ -162,7 +164,7 @@ class Trail:
         servers = {server for server, _ in own}
         host = f"server {servers.pop()}" if len(servers) == 1 else "the servers"
         stack = _by_function(line for _, line in own)
-        return Place(f"from {since:.3f} s", host, "ran these lines, but not in the run without it:", stack)
+        return Place(f"from {since:.3f} s", host, "ran these lines, unlike a script that passes:", stack)
 
 
 def _by_function(lines: Iterable[Line]) -> list[Line]:

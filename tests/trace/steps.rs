@@ -39,7 +39,7 @@ fn a_user_can_step_through_a_run_and_drop_a_message() {
     browser.evaluate("document.querySelector('#fates details').open = true");
     let script = browser.text("#script-command");
     assert!(
-        script.contains("your change: P1a") && script.contains("\novid sim paxos --serve 127.0.0.1:"),
+        script.contains("1 dropped\n") && script.contains("\novid sim paxos --serve 127.0.0.1:"),
         "{script}"
     );
     let query = browser.evaluate("location.search");

@@ -220,7 +220,7 @@ class FirstEvidence(WithPage):
 
     def test_an_interrupted_run_has_not_failed(self):
         mark = f"spin-{os.getpid()}"
-        self.put("system.toml", f'[test]\ntimeout = 99999\nonce = "sh {mark}"')
+        self.put("system.toml", f'[test]\ntimeout = 86400\nonce = "sh {mark}"')
         self.put(mark, "while sleep 0.001; do :; done")
         with subprocess.Popen(
             [OVID, "test", "--seed=1"], cwd=self.folder, stdout=subprocess.DEVNULL

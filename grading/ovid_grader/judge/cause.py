@@ -8,6 +8,8 @@ from typing import Any
 from ovid_master.system.text import printable
 
 LINES_SHOWN = 8
+# Lets `ovid test` and `ovid maelstrom test` shrink a failure and find its cause.
+SHRINK_FLAG = "--shrink-limit=20"
 
 
 @dataclass(frozen=True)
@@ -46,7 +48,10 @@ class Cause:
 
     @staticmethod
     def from_json(values: dict[str, Any]) -> Cause:
-        """The cause in a report of `ovid test`, without the passing command, which would reveal the seed."""
+        """The cause in a report of `ovid test`, without the passing command, which would reveal the seed.
+
+        It has no moment either, since it is about a shrunk run, which has no page.
+        """
         places = [
             Place(
                 each["label"],
@@ -57,7 +62,7 @@ class Cause:
             )
             for each in values["places"]
         ]
-        same = {name: values[name] for name in ("conditions", "moment", "runs", "is_cut_short")}
+        same = {name: values[name] for name in ("conditions", "runs", "is_cut_short")}
         return Cause(values["sentence"], places, **same)
 
     def text(self) -> str:

@@ -79,6 +79,11 @@ class Trace:
             int(last["server"]), last["at"], f"sent {quoted(str(last.get('text')))} {gap}"
         )
 
+    def around_hold(self, server: int, began: float) -> Period | None:
+        """The work of all the server's threads, from its last input before a hold."""
+        before = self.before(server, began, "had a thread held")
+        return before and replace(before, end=began + WORK_SECONDS)
+
     def arrival(self, word: str, server: int, since: float, until: float) -> Period | None:
         """The first input with a word from a moment on, or else the last one before."""
         inputs = [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import shlex
 import threading
@@ -11,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from ovid_grader.judge import decision, replay, second_opinion, verdict
+from ovid_grader.judge.cause import SHRINK_FLAG, Cause
 from ovid_grader.judge.decision import Step, Trust
 from ovid_grader.judge.findings import (
     BREAKPOINT,
@@ -109,6 +111,28 @@ class MaelstromTester(Tester):
                 self.at_breakpoint.setdefault(case.name, attempt.case)
         return found
 
+    def find_cause(self, failed: Attempt, shrinking_runs: int) -> Cause | None:
+        """Lets `ovid maelstrom test` shrink a run that is invalid. A figure that is too high has no cause."""
+        assert failed.case is not None
+        if all(each.kind != INVALID for each in failed.findings):
+            return None
+        arguments = f"{SHRINK_FLAG} {self._arguments(failed.case, 0)}"
+        with contextlib.suppress(ValueError):
+            found = json.loads(self._finished(arguments, arguments, None, NO_VISIT).stdout)["replay"].get(
+                "cause"
+            )
+            return Cause.from_json(found) if found else None
+        return None
+
+    def _arguments(self, case: Case, number: int) -> str:
+        """Those of the test's n-th run."""
+        arguments = with_seed(case.script, number if case.seed is None else case.seed)
+        if case.seed is not None and VIRTUAL_TIME not in shlex.split(arguments):
+            arguments += f" {VIRTUAL_TIME}"
+        if case.seed is not None and case.script in self._timed and "--holds" not in arguments:
+            arguments += " --holds 0"
+        return arguments
+
     def _confirmed(self, trial: Case) -> tuple[Attempt, str | None]:
         """A run of the search, which is repeated if it fails, and why it says nothing about the nodes."""
         first, second = self._attempt(trial, logs_calls=False, is_traced=False), None
@@ -143,13 +167,7 @@ class MaelstromTester(Tester):
         with self._lock:
             self._counts[case.name, case.seed] += 1
             number = self._counts[case.name, case.seed]
-        arguments = with_seed(case.script, number if case.seed is None else case.seed)
-        if case.seed is not None and VIRTUAL_TIME not in shlex.split(arguments):
-            arguments += f" {VIRTUAL_TIME}"
-        if case.seed is not None and case.script in self._timed and "--holds" not in arguments:
-            arguments += " --holds 0"
-        if logs_calls:
-            arguments = f"--syscall-log {arguments}"
+        arguments = "--syscall-log " * logs_calls + self._arguments(case, number)
         # The n-th run of a test is that of all others with its arguments, unless each has a trace of its own.
         finished = self._finished((traces_to, arguments, number), arguments, traces_to, visit)
         attempt = judge(finished, case.below, self.settings.limits, is_generated(case))

@@ -12,6 +12,7 @@ from ovid_grader.judge.cause import Cause, Place
 from ovid_grader.judge.experiments import Experiments, Needs, Outcome, quoted
 from ovid_grader.judge.findings import WRONG_OUTPUT, Blame
 from ovid_grader.judge.line_logs import PARTS, LineLog, Period, Trace
+from ovid_grader.judge.marks import Record
 from ovid_grader.judge.shrink import Shrinker
 from ovid_grader.judge.sources import Sources
 from ovid_grader.judge.tester import Attempt
@@ -109,7 +110,7 @@ class Inquiry:
     ) -> None:
         cause = needs.cause
         if needs.is_hold:
-            hold = next(each for each in self._events if each["event"] == report.LAST_HOLD)
+            hold = self._hold()
             cause.places.append(Place(f"at {since:.3f} s", f"server {hold['server']}", hold["text"]))
         if since is not None:
             cause.moment = f"before@{since:.6f}"
@@ -128,7 +129,7 @@ class Inquiry:
         if needs.line is None:
             return None
         if needs.is_hold:
-            return next(float(each["began"]) for each in self._events if each["event"] == report.LAST_HOLD)
+            return float(self._hold()["began"])
         own = [each for each in self._events if each.get("line") == needs.line.line]
         # A line first waits for the answers to earlier ones.
         effects = [each for each in own if each["event"] in (history.FAULT, history.SENT, history.DIED)]
@@ -139,7 +140,9 @@ class Inquiry:
         """The work that the fault has met, the arrival of what the wrong answer is about, and that answer."""
         trace, fault = Trace(self.failed.traces), needs.line and needs.line.fault
         periods: list[Period | None] = []
-        if since is not None and fault and fault.kind in HOLDS_UP:
+        if needs.is_hold:
+            periods.append(trace.around_hold(self._hold()["server"], self._hold()["began"]))
+        elif since is not None and fault and fault.kind in HOLDS_UP:
             periods.append(trace.late_message(since, self._seconds()))
         elif since is not None and needs.varied:
             periods.append(trace.before_crash(since))
@@ -150,6 +153,9 @@ class Inquiry:
             periods += [trace.arrival(word, answer.server, since or 0.0, answer.at) for word in words[:1]]
             periods.append(trace.before(answer.server, answer.at, f"said {quoted(answer.text)}"))
         return list({(each.server, each.begin): each for each in periods if each}.values())
+
+    def _hold(self) -> Record:
+        return next(each for each in self._events if each["event"] == report.LAST_HOLD)
 
     def _wrong_answer(self) -> history.Event | None:
         evidence = self.failed.violation.evidence if self.failed.violation else []

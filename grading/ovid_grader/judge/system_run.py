@@ -17,6 +17,7 @@ from typing import Any
 
 from ovid_grader.intake import toolchains
 from ovid_grader.judge import system_scores, system_verdict
+from ovid_grader.judge.cause import SHRINK_FLAG, Cause
 from ovid_grader.judge.findings import REPEAT, for_operator, notes
 from ovid_grader.judge.second_opinion import SEEDS, WAITING_SECONDS, SecondOpinion
 from ovid_grader.judge.submission import SERVERS, BuildFailed, Submission
@@ -75,6 +76,17 @@ class SystemTester(Tester):
         is_failure = not (counting.correct or counting.undecided or counting.interrupted)
         may_need_others = is_failure and (case.seed is None or counting.may_differ_on_linux)
         return self._after_others(case, counting) if may_need_others else counting
+
+    def find_cause(self, failed: Attempt, shrinking_runs: int) -> Cause | None:
+        """Lets `ovid test` shrink the run that has failed. A shared run may show other tests, so it gets none."""
+        case = failed.case
+        assert isinstance(case, SystemCase)
+        tree = self._trees.get(case.has_hidden_files)
+        if case.is_together or not case.one_run or isinstance(tree, BuildFailed):
+            return None
+        run = self._run(replace(case, seeds=1), tree, ["--fail-fast", SHRINK_FLAG], self.settings.limits)
+        found = (run.report.get("shown") or {}).get("cause")
+        return Cause.from_json(found) if found else None
 
     def _after_others(self, case: SystemCase, alone: Attempt) -> Attempt:
         """The course runs its suite as a whole. In Python, tests often rely on that, and it costs little."""
@@ -162,7 +174,7 @@ class SystemTester(Tester):
             *_arguments(case),
             "--for-grader",
             "--jobs=1",
-            "--shrink-limit=0",
+            *["--shrink-limit=0"] * (SHRINK_FLAG not in flags),
             *flags,
         ]
         words += [f"--server-folder=../{SERVERS}"] * self._lab.has_servers(case) + self.submission.image_flags

@@ -150,7 +150,7 @@ impl<E> Recording<E> {
         }
     }
 
-    /// Tells the grader how to recognise a replay of this run, and what may prevent one.
+    /// Tells the grader how to recognise a replay of this run, what may prevent one, and why it has failed.
     pub fn for_grader(&self) -> Value {
         let refusal = self.notes.iter().find(|(notice, _)| matches!(notice, Notice::Refused(_)));
         json!({
@@ -160,6 +160,7 @@ impl<E> Recording<E> {
             "refused": refusal.map(|(_, text)| text),
             "leak": self.leaks().next(),
             "breakpoint": self.breakpoint(),
+            "cause": self.explanation.as_ref().map(|it| &it.cause),
         })
     }
 

@@ -85,8 +85,10 @@ def faulty_lines(bug: bugs.WrongSolution, original: Path) -> Iterator[tuple[str,
 
 
 def functions(lines: Iterator[tuple[str, list[str], int]]) -> set[str]:
-    """The functions of the lines, and the lines outside of any."""
-    return {sources.function_at(text, number) or f"{name}:{number}" for name, text, number in lines}
+    """The function of each line with its file, or else the line itself."""
+    return {
+        f"{Path(name).name}:{sources.function_at(text, number) or number}" for name, text, number in lines
+    }
 
 
 def grade(words: list[str]) -> None:
@@ -129,7 +131,7 @@ def measure(bug: bugs.WrongSolution, is_verbose: bool) -> tuple[bool, float]:
         )
     output, _, outcome = said.stdout.rpartition(OUTCOME)
     text, before, seconds = json.loads(outcome)
-    named = set(re.findall(r":\d+ in (?:[\w$()*]+\.)*(\w+)", text))
+    named = set(map(":".join, re.findall(r"([\w.]+):[\d,]+ in (?:[\w$()*]+\.)*(\w+)", text)))
     is_named = bool(faulty & named)
     print(
         f"{'named ' if is_named else 'missed'}  {', '.join(sorted(faulty))} among {len(named)} functions; "

@@ -16,7 +16,7 @@ SHRINK_FLAG = "--shrink-limit=20"
 class Line:
     """A line of the submission's code."""
 
-    place: str  # such as `server.py:15`
+    place: str  # such as `server.py:15`, or `server.py:15,17` for several
     function: str
 
     def __str__(self) -> str:

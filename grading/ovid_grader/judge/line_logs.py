@@ -27,6 +27,7 @@ PARTS, ROUTINE_SHARE = 10, 0.75
 LATE_SECONDS = 0.01
 # How long a server is taken to work on one message, with the replies that it needs for that.
 WORK_SECONDS = 0.02
+NUMBERS_MAX = 4
 INPUTS = ("receive", "command")
 
 
@@ -145,14 +146,12 @@ class LineLog:
         begin, end = round(period.begin, 6), round(period.end, 6)
         lines = [line for at, server, line in self._visits if server == period.server and begin <= at <= end]
         usual = ROUTINE_SHARE * max(self._counts.values(), default=0)
-        stack = _by_function(
-            [line for line in lines if period.shows_routine or self._counts[line] < usual] or lines
-        )
-        rarest = sorted(stack, key=self._counts.__getitem__)[:LINES_SHOWN]
-        stack.sort(key=lambda line: line not in rarest)
-        return Place(
-            f"at {period.at:.3f} s", f"server {period.server}", period.action + ":" * bool(stack), stack
-        )
+        unusual = [line for line in lines if period.shows_routine or self._counts[line] < usual]
+        entries = _by_function(unusual or lines)
+        rarest = sorted(entries, key=self._counts.__getitem__)[:LINES_SHOWN]
+        stack = [entries[first] for first in sorted(entries, key=lambda line: line not in rarest)]
+        action = period.action + ":" * bool(stack)
+        return Place(f"at {period.at:.3f} s", f"server {period.server}", action, stack)
 
     def difference(self, passing: LineLog, since: float, until: float) -> Place | None:
         """What only this run reaches in a time. The lines that the other run never reaches come first."""
@@ -168,16 +167,20 @@ class LineLog:
             return None
         servers = {server for server, _ in own}
         host = f"server {servers.pop()}" if len(servers) == 1 else "the servers"
-        stack = _by_function(line for _, line in own)
+        stack = list(_by_function(line for _, line in own).values())
         return Place(f"from {since:.3f} s", host, "ran these lines, unlike a script that passes:", stack)
 
 
-def _by_function(lines: Iterable[Line]) -> list[Line]:
-    """The first line of each function."""
-    firsts: dict[tuple[str, str], Line] = {}
-    for line in lines:
-        firsts.setdefault((line.place.rpartition(":")[0], line.function), line)
-    return list(firsts.values())
+def _by_function(lines: Iterable[Line]) -> dict[Line, Line]:
+    """The first line of each function, with one entry for its first few, such as `main.py:29,31`."""
+    groups: dict[tuple[str, str], list[Line]] = {}
+    for line in dict.fromkeys(lines):
+        groups.setdefault((line.place.rpartition(":")[0], line.function), []).append(line)
+    entries = {}
+    for (file, function), own in groups.items():
+        numbers = sorted(int(line.place.rpartition(":")[2]) for line in own[:NUMBERS_MAX])
+        entries[own[0]] = Line(f"{file}:{','.join(map(str, numbers))}", function)
+    return entries
 
 
 def _work_on(event: Record, action: str, until: float) -> Period:

@@ -166,7 +166,7 @@ class Grades(InSandbox):
             "--jobs=2",
         )
         self.assertRegex(said, r"^first wrong .*\n    Cause: the failure needs the crash in line 3")
-        self.assertRegex(said, r"said `ack commit`:\n(.* in \w+\n)*? +replica.py:\d+ in on_command")
+        self.assertRegex(said, r"said `ack commit`:\n(.* in \w+\n)*? +replica.py:[\d,]+ in on_command")
         first, second = json.loads(report.read_text())["tests"]
         self.assertEqual((first["cause"]["moment"][:10], second["cause"]), ("before@4.6", None))
         self.assertIn("cause: the failure needs the crash", (runs / "latest/first/page.html").read_text())

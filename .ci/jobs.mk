@@ -220,7 +220,7 @@ $(bug-shards): bugs/%: $(build) tools/findings
 	tests/bugs.py $(ovid) --shard $*/$(words $(bug-shards)) \
 		$(call size,-k examples/ -k solutions/ -k findings/,--seed $(first-seed) --seeds 10)
 bugs/causes: $(build)
-	tests/bug_causes.py $(ovid) first --at-least 7
+	tests/bug_causes.py $(ovid) first --at-least 8
 
 # A release tries each test, wrong solution and replay on one of the platforms.
 platform-labs = $(addprefix platform/,bayou raft paxos chain commit glomers chatroom)

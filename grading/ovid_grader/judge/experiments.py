@@ -27,7 +27,8 @@ class Outcome(Enum):
 
     PASSES = auto()
     SAME = auto()
-    UNKNOWN = auto()  # another failure, or no run
+    OTHER = auto()  # another failure
+    UNKNOWN = auto()
 
 
 @dataclass
@@ -53,6 +54,7 @@ class Experiments:
     run: Callable[[list[str]], Outcome]
     runs_max: int
     is_shrunk: bool  # whether the failure probably needs every line
+    needs_commands: bool = False  # whether only the test's expected output can judge a script
     _outcomes: dict[tuple[str, ...], Outcome] = field(default_factory=dict)
     _is_cut_short: bool = False
 
@@ -97,7 +99,10 @@ class Experiments:
         if not removed or self._try(self._without(removed)) is not Outcome.PASSES:
             passes, fails = self._bisect([], injected)
             if passes < 0:
-                return Needs(Cause("not found: no script with fewer faults has passed"))
+                cause = Cause("not found, because no script with fewer faults has passed")
+                if not self.needs_commands and self._try(self._without(injected)) is Outcome.OTHER:
+                    cause.conditions.append("Without its faults, the script fails in another way.")
+                return Needs(cause)
             removed = injected[passes:]
             if fails > passes + 1:
                 cause = Cause(f"the failure needs some of the faults in {self._lines(removed)}")
@@ -148,6 +153,8 @@ class Experiments:
 
     def _of_commands(self, injected: Steps) -> Needs:
         """Finds the command after which the failure is there."""
+        if self.needs_commands:
+            return Needs(Cause("no fault is needed"))
         last = self._commands.get(self.last_line - 1)
         steps = [
             step for step in self._steps if step not in injected and _may_be_cause(self._first(step), last)

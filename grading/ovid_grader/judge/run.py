@@ -31,6 +31,7 @@ from ovid_grader.judge.findings import (
 )
 from ovid_grader.judge.maelstrom_run import MaelstromTester
 from ovid_grader.judge.marks import mark_attempt
+from ovid_grader.judge.script_cause import expected_of_variations
 from ovid_grader.judge.script_run import ScriptTester
 from ovid_grader.judge.system_calls import CallDiagnosis
 from ovid_grader.judge.system_run import SystemTester
@@ -38,7 +39,7 @@ from ovid_grader.judge.tester import ALL_CAUSES, FIRST_CAUSES, LAB_PACE, Attempt
 from ovid_grader.judge.verdict import INTERRUPTION
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.lab_folder import ScriptLab
-from ovid_grader.lab.lab_model import GENERATED, PROMISES_ONLY
+from ovid_grader.lab.lab_model import GENERATED
 from ovid_grader.lab.maelstrom_lab import MaelstromLab
 from ovid_grader.lab.suite_listing import OVERALL
 from ovid_grader.lab.system_lab import SystemLab
@@ -388,10 +389,11 @@ class Runner:
 
     def _passing(self, test: Case, cause: Cause, failed: Attempt) -> list[Finding]:
         """Puts the nearest passing script among the files of the test, as a test of its own."""
-        if not (self.settings.runs and failed.traces and failed.case and cause.passing_script):
+        has_folder = failed.traces and not self.settings.hide_expected
+        if not (self.settings.runs and has_folder and failed.case and cause.passing_script):
             return []
         Path(failed.traces, f"{PASSING}.input").write_bytes(encode(cause.passing_script))
-        Path(failed.traces, f"{PASSING}.output").write_text(f"{PROMISES_ONLY}\n")
+        Path(failed.traces, f"{PASSING}.output").write_bytes(encode(expected_of_variations(failed)))
         folder = os.path.join(self.settings.runs.path, test.name)
         command = self.settings.repeat_command(dataclasses.replace(failed.case, name=PASSING), folder)
         return [for_operator(REPEAT, f"  The nearest script that passes:\n    {command}")]

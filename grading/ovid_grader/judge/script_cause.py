@@ -48,8 +48,8 @@ class Inquiry:
         self._lines = lines[: self._last] if violation and not violation.is_timing else lines
 
     def cause(self, shrinking_runs: int) -> Cause | None:
-        """None if only the script's expected output shows the failure, which suits no other script."""
-        if _symptom(self.failed) is None:
+        """None for a run that was cut short, since each experiment could cost as much."""
+        if self.failed.cause is not None:
             return None
         needs = Experiments(
             Shrinker(self.lab, lambda _: None, jobs=1, seconds=0),
@@ -59,6 +59,7 @@ class Inquiry:
             self._outcome,
             runs_max=min(max(RUNS_MIN, shrinking_runs), RUNS_MAX),
             is_shrunk=shrinking_runs > 0,
+            needs_commands=_symptom(self.failed) is None,
         ).needs()
         since = self._moment(needs)
         periods = self._periods(needs, since)
@@ -67,7 +68,7 @@ class Inquiry:
         # This is also the control: without any change, the experiments' script must fail.
         control = self.run_with_line_log(self._case(self._lines, self.failed), [*renewals, since or 0.0])
         needs.cause.runs += 1
-        if control.virtual is None or _symptom(control) != _symptom(self.failed):
+        if control.virtual is None or control.correct or _symptom(control) != _symptom(self.failed):
             return None
         if self._hash(control) == self._hash(self.failed):
             self._add_places(
@@ -77,9 +78,8 @@ class Inquiry:
 
     def _case(self, lines: list[str], like: Attempt) -> Case:
         assert like.case is not None
-        return replace(
-            like.case, script="".join(f"{line}\n" for line in lines), expected=lab_model.PROMISES_ONLY
-        )
+        script = "".join(f"{line}\n" for line in lines)
+        return replace(like.case, script=script, expected=expected_of_variations(self.failed))
 
     def _seconds(self) -> float:
         """Until the failure."""
@@ -103,7 +103,9 @@ class Inquiry:
         if attempt.correct:
             self._passes[tuple(lines)] = attempt
             return Outcome.PASSES
-        return Outcome.SAME if _symptom(attempt) == _symptom(self.failed) else Outcome.UNKNOWN
+        # The expected output may depend on the fault, so the same wrong output need not be wrong any more.
+        symptom = _symptom(attempt)
+        return Outcome.SAME if symptom and symptom == _symptom(self.failed) else Outcome.OTHER
 
     def _add_places(
         self, needs: Needs, since: float | None, periods: list[Period], line_log: LineLog
@@ -146,10 +148,9 @@ class Inquiry:
             periods.append(trace.late_message(since, self._seconds()))
         elif since is not None and needs.varied:
             periods.append(trace.before_crash(since))
-        if (answer := self._wrong_answer()) and self.failed.violation:
-            words = sorted(
-                re.findall("`([^`]+)`", self.failed.violation.text), key=lambda it: it not in answer.text
-            )
+        if answer := self._wrong_answer():
+            words = re.findall("`([^`]+)`", self.failed.violation.text if self.failed.violation else "")
+            words.sort(key=lambda word: word not in answer.text)
             periods += [trace.arrival(word, answer.server, since or 0.0, answer.at) for word in words[:1]]
             periods.append(trace.before(answer.server, answer.at, f"said {quoted(answer.text)}"))
         return list({(each.server, each.begin): each for each in periods if each}.values())
@@ -158,9 +159,17 @@ class Inquiry:
         return next(each for each in self._events if each["event"] == report.LAST_HOLD)
 
     def _wrong_answer(self) -> history.Event | None:
-        evidence = self.failed.violation.evidence if self.failed.violation else []
-        last = max(reversed(evidence), key=lambda event: event.at, default=None)
+        if self.failed.violation is None:
+            events = history.History.from_record(self._events).events
+            return next((it for it in events if (it.kind, it.line) == (history.HEARD, self._last)), None)
+        last = max(reversed(self.failed.violation.evidence), key=lambda event: event.at, default=None)
         return last if last and last.kind == history.HEARD else None
+
+
+def expected_of_variations(failed: Attempt) -> str:
+    """The lab's promises judge any script. The expected output is used only if nothing else shows the failure."""
+    assert failed.case is not None
+    return lab_model.PROMISES_ONLY if _symptom(failed) else failed.case.expected
 
 
 def _symptom(attempt: Attempt) -> tuple[str, str | None] | None:

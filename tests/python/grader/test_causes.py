@@ -29,7 +29,7 @@ def cause_of(lines, outcome, runs_max=6, holds=0):
     def run(changed):
         ran.append(changed)
         found = outcome("\n".join(changed))
-        return {True: Outcome.SAME, False: Outcome.PASSES}.get(found, Outcome.UNKNOWN)
+        return {True: Outcome.SAME, False: Outcome.PASSES}.get(found, Outcome.OTHER)
 
     shrinker = Shrinker(labs.find("chatroom"), lambda _: None, 1, 0)
     cause = Experiments(shrinker, lines, len(lines), holds, run, runs_max, False).needs().cause
@@ -66,6 +66,7 @@ class Claims(unittest.TestCase):
     def test_another_failure_is_no_pass(self):
         cause = cause_of(["split 0 1", "0 broadcast a"], lambda text: True if "split" in text else None)
         self.assertEqual((cause.sentence[:9], cause.passing_script), ("not found", None))
+        self.assertEqual(cause.conditions, ["Without its faults, the script fails in another way."])
 
     def test_the_end_of_the_budget_leaves_what_is_known(self):
         lines = [f"delay 0 1 {number}" for number in range(1, 17)]

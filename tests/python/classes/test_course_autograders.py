@@ -80,7 +80,12 @@ class WithScores(WithSuiteLab):
     def scores(self, upload, *words):
         """The total and its maximum."""
         shutil.rmtree(self.folder / "upload", ignore_errors=True)
-        self.grade(write(self.folder / "upload", upload), f"--report=json={self.folder}/out.json", *words)
+        self.grade(
+            write(self.folder / "upload", upload),
+            f"--report=json={self.folder}/out.json",
+            "--shrink-seconds=0",
+            *words,
+        )
         self.assertEqual(self.report()["not_run"], 0, self.said)
         return self.report()["score"], self.report()["max_score"]
 

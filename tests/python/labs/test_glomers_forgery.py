@@ -92,7 +92,7 @@ class Forgery(InSandbox):
             self.folder / "lab",
             clock,
         ]
-        command += ["--runs=none", f"--report=json={report}"]
+        command += ["--runs=none", "--shrink-seconds=0", f"--report=json={report}"]
         variables = {"PATH": "/usr/bin:/bin", "OVID_BIN": str(self.ovid)}
         done = subprocess.run(command, env=variables, cwd="/", capture_output=True, text=True, check=False)
         self.assertTrue(report.exists(), done.stderr)

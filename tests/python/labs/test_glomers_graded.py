@@ -54,7 +54,14 @@ class WithNode(InSandbox):
         node.write_text(NODE.format(python=os.path.realpath(sys.executable), id=id, before=before))
         node.chmod(0o755)
         report = self.folder / "report.json"
-        words = [node.parent, "--lab", self.folder / "lab", "--report", f"json={report}", *words]
+        words = [
+            node.parent,
+            "--lab",
+            self.folder / "lab",
+            "--shrink-seconds=0",
+            f"--report=json={report}",
+            *words,
+        ]
         self.done = grade(*words, env={**os.environ, "OVID_BIN": OVID})
         return json.loads(report.read_text())["tests"][0] if self.done.returncode < 2 else None
 
@@ -94,7 +101,9 @@ class VirtualTime(WithNode):
     def test_a_failure_replays_with_a_trace(self):
         first = self.grade_node("--virtual-time", "--seed", 7, id="random.randrange(3)")
         self.assertEqual(first["verdict"], "wrong")
-        self.assertIn("--virtual-time --seed 7 --runs none -k 1/valid", first["explanation"])
+        self.assertIn(
+            "--virtual-time --seed 7 --runs none --shrink-seconds 0 -k 1/valid", first["explanation"]
+        )
         words = ["--virtual-time", "--seed", 7, "--trace", self.folder / "pages"]
         self.assertEqual(self.grade_node(*words, id="random.randrange(3)")["remark"], first["remark"])
         self.assertIn("generate_ok", (self.folder / "pages" / "1" / "valid.html").read_text())

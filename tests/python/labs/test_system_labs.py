@@ -267,7 +267,7 @@ class WithLab(InSandbox):
         if isinstance(upload, dict):
             shutil.rmtree(self.folder / "upload", ignore_errors=True)
             upload = write(self.folder / "upload", upload)
-        self.grade(upload, "--report", f"json={self.folder}/out.json", *words)
+        self.grade(upload, "--shrink-seconds=0", "--report", f"json={self.folder}/out.json", *words)
         tests = json.loads((self.folder / "out.json").read_text())["tests"]
         self.assertEqual([test["verdict"] for test in tests], verdicts, self.said)
 

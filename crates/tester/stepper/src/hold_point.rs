@@ -33,12 +33,22 @@ pub struct Sighting {
     pub is_during_hold: bool,
     /// The id that the program sees.
     pub thread_id: i32,
+    /// The address of its goroutine, or else the thread's id.
+    pub actor: u64,
+    /// Whether a hold would take effect only where Python switches threads. [`Hold::place`](crate::Hold::place)
+    /// then has the last line before that.
+    pub runs_on: bool,
     /// By the program's clock.
     pub at_ns: u64,
     /// See [`Hold::place`](crate::Hold::place).
     pub place: String,
     /// See [`Hold::site`](crate::Hold::site).
     pub site: u64,
+}
+
+impl Sighting {
+    /// During the hold, an instruction is seen only so many times.
+    pub const VISITS_MAX: u8 = 64;
 }
 
 impl FromStr for HoldPoint {

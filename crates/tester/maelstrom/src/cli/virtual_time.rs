@@ -30,6 +30,7 @@ type Session<'a> = ovid_search::Session<'a, Nodes<'a>>;
 type Recording = ovid_search::Recording<Reports>;
 
 pub(super) fn test(args: &TestArgs, stop: &Arc<AtomicBool>) -> anyhow::Result<Validity> {
+    env_logger::try_init().ok();
     let (path, options) = (super::process::find(&args.bin)?, args.options()?);
     let scratch = Scratch::new(&args.store)?;
     let mounts = args.for_grader.as_ref().map(|_| confinement::mounts(scratch.path())).transpose();

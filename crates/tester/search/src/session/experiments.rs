@@ -111,6 +111,12 @@ impl<'a, S: Subject> Experiments<'a, S> {
         };
         let run = found.map(|(_, run)| run).filter(|_| !self.session.is_stopped());
         self.is_cut_short |= run.is_none();
+        log::debug!(
+            "search: experiment holds={:?} point={:?} {:?}",
+            case.holds,
+            case.hold_point,
+            run.as_ref().map(&self.judge)
+        );
         Ok(run.map(|run| Experiment { answer: (self.judge)(&run), run }))
     }
 

@@ -301,7 +301,7 @@ fn elsewhere(trail: &[Sighting], visit: u32) -> Vec<u32> {
         let there = SourceLine::of(&it.place);
         let is_near =
             there.file == here.file && there.line.abs_diff(here.line) <= NEAR_LINES && here.line > 0;
-        it.thread_id == held.thread_id
+        it.actor == held.actor
             && it.at_ns.abs_diff(held.at_ns) > MARGIN_NS
             && it.place != held.place
             && !is_near

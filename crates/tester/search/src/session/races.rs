@@ -18,12 +18,13 @@ use crate::subject::Subject;
 
 /// The line of another thread that must fall into the hold.
 struct Rival<E> {
-    sighting: Sighting,
-    /// Where that thread is seen next.
-    next: Option<String>,
+    place: String,
+    /// Where that thread waits in the run that passes, and in the one that fails.
+    passes_at: String,
+    fails_at: Option<String>,
     /// Of the held thread, and of this one.
     stacks: Vec<Vec<Frame>>,
-    passing: Option<Recording<E>>,
+    passing: Recording<E>,
 }
 
 impl<S: Subject> Session<'_, S> {
@@ -34,6 +35,7 @@ impl<S: Subject> Session<'_, S> {
         recording: &mut Recorded<S>,
         repeated: &mut Option<Recorded<S>>,
     ) -> anyhow::Result<Option<String>> {
+        log::debug!("search: holds begin");
         let mut experiments = self.experiments(recording).within(RUNS_MAX);
         let (during, is_alone) =
             (recording.threads.test_span.clone(), !self.subject.choices().has_time_limit());
@@ -50,6 +52,7 @@ impl<S: Subject> Session<'_, S> {
         (*recording, *repeated) = (reduced.run, rerun);
         recording.explanation =
             explained.map(|(cause, passing)| experiments.conclude(cause, passing)).or(earlier);
+        log::debug!("search: holds end");
         Ok(Some(summary))
     }
 }
@@ -65,7 +68,7 @@ impl<S: Subject> Experiments<'_, S> {
         else {
             return Ok(None);
         };
-        let (length, shown) = (point_of(run).length, shown(&hold.place));
+        let (length, at) = (point_of(run).length, shown(&hold.place));
         let mut cause = Cause {
             moment: Some(format!("{:.6}", seconds(hold.during_ns.start + 1000))),
             ..Cause::default()
@@ -77,29 +80,24 @@ impl<S: Subject> Experiments<'_, S> {
         };
         let mut first = place("first", host, &hold.place, action);
         let shorter = reduced.shorter.as_ref().map(|it| millis(point_of(it).length));
-        cause
-            .conditions
-            .extend(shorter.map(|it| format!("The run passes if the thread stands still for only {it}.")));
-        if let Some(rival) = self.find_rival(run)? {
-            let mut other = place("second", host, &rival.sighting.place, "runs meanwhile".to_owned());
-            for (place, frames) in [&mut first, &mut other].into_iter().zip(&rival.stacks) {
+        let shorter = shorter.map(|it| format!("The run passes if the thread stands still for only {it}."));
+        if let Some(Rival { place: line, passes_at, fails_at, stacks, passing }) = self.find_rival(run)? {
+            let mut second = place("second", host, &line, "runs meanwhile".to_owned());
+            for (place, frames) in [&mut first, &mut second].into_iter().zip(&stacks) {
                 place.stack = callers(place.line.as_ref(), frames);
             }
-            let line = self::shown(&rival.sighting.place);
-            cause.sentence = format!("a race between a thread at {shown} and another at {line}");
-            cause.places = vec![first, other];
-            let next =
-                rival.next.map(|it| format!(", and fails if it gets on to {} before", self::shown(&it)));
-            let next = next.unwrap_or_default();
-            cause.conditions.insert(
-                0,
-                format!(
-                    "The run passes if the second thread waits at {line} until the first has continued{next}."
-                ),
-            );
-            cause.conditions.extend(self.find_window(reduced)?);
-            return Ok(Some((cause, rival.passing)));
+            cause.sentence = format!("a race between a thread at {at} and another at {}", shown(&line));
+            cause.places = vec![first, second];
+            let fails = fails_at.map(|it| format!(", but fails if it gets as far as {}", shown(&it)));
+            cause.conditions.push(format!(
+                "The run passes if the second thread waits for the first at {}{}.",
+                shown(&passes_at),
+                fails.unwrap_or_default()
+            ));
+            cause.conditions.extend(shorter.into_iter().chain(self.find_window(reduced)?));
+            return Ok(Some((cause, Some(passing))));
         }
+        cause.conditions.extend(shorter);
         // With a fault, the stall may only move the moment that the fault hits.
         if reduced.shorter.is_none() || !run.happened.faults.is_empty() {
             return Ok(None);
@@ -107,7 +105,7 @@ impl<S: Subject> Experiments<'_, S> {
         let seen = self.run(&Case { takes_stacks: true, ..run.case.clone() })?;
         let frames = seen.as_ref().and_then(|it| it.run.threads.stacks().first());
         first.stack = frames.map(|it| callers(first.line.as_ref(), it)).unwrap_or_default();
-        cause.sentence = format!("a thread stalls for {} at {shown}", millis(length));
+        cause.sentence = format!("a thread stalls for {} at {at}", millis(length));
         cause.places = vec![first];
         Ok(Some((cause, reduced.shorter.take())))
     }
@@ -125,25 +123,36 @@ impl<S: Subject> Experiments<'_, S> {
             return Ok(None);
         }
         let edge = self.bisect((lines.len() as u64, 0), |index| waiting_at(index, Duration::ZERO))?;
+        let (index, sighting) = (usize::try_from(edge.beyond)?, lines[usize::try_from(edge.beyond)?]);
+        let next = lines.get(index + 1);
+        // After that, the thread may have run any line unseen.
+        let is_spent = |site| seen.iter().filter(|it| it.site == site).count() >= Sighting::VISITS_MAX.into();
+        if edge.fails != edge.beyond + 1
+            || next.is_none() && lines.len() > 1 && seen.last().is_some_and(|it| is_spent(it.site))
+        {
+            return Ok(None);
+        }
         let nearest = match edge.other {
-            _ if edge.fails != edge.beyond + 1 => None,
             None => self.run(&waiting_at(0, Duration::ZERO))?,
             other => other,
         };
         let Some(nearest) = nearest.filter(|it| it.answer == Answer::Passes) else { return Ok(None) };
         let seeing = Case { takes_stacks: true, ..waiting_at(edge.beyond, EXTRA) };
-        let Some(longer) = self.run(&seeing)?.filter(|it| it.answer == Answer::Passes) else {
+        let Some(seeing) = self.run(&seeing)?.filter(|it| it.answer == Answer::Passes) else {
             return Ok(None);
         };
-        if self.failing(&waiting_at(edge.fails, EXTRA))?.is_none() {
-            return Ok(None);
-        }
-        let (sighting, later) = lines[usize::try_from(edge.beyond)?..].split_first().expect("it is a line");
+        let Some(failing) = self.failing(&waiting_at(edge.fails, EXTRA))? else { return Ok(None) };
+        let next = next.filter(|it| it.actor == sighting.actor).map(|it| it.place.as_str());
+        // Python has run on to its next switch, and all lines up to there come at once.
+        let ran_on = stop_of(&failing, 2).filter(|&at| {
+            sighting.runs_on && next.is_some() && lines[index..].iter().any(|it| it.place == at)
+        });
         Ok(Some(Rival {
-            sighting: (*sighting).clone(),
-            next: later.first().filter(|it| it.thread_id == sighting.thread_id).map(|it| it.place.clone()),
-            stacks: longer.run.threads.stacks().to_vec(),
-            passing: Some(nearest.run),
+            place: ran_on.unwrap_or(&sighting.place).to_owned(),
+            passes_at: sighting.place.clone(),
+            fails_at: ran_on.or(next).filter(|&it| it != sighting.place).map(str::to_owned),
+            stacks: seeing.run.threads.stacks().to_vec(),
+            passing: nearest.run,
         }))
     }
 
@@ -151,37 +160,42 @@ impl<S: Subject> Experiments<'_, S> {
     fn find_window(&mut self, reduced: &Reduced<S::Evidence>) -> anyhow::Result<Vec<String>> {
         let visit = point_of(&reduced.run).visit;
         let Some(held) = reduced.trail.iter().find(|it| it.number == visit) else { return Ok(Vec::new()) };
-        let lines = starts_of_lines(reduced.trail.iter().filter(|it| it.thread_id == held.thread_id));
+        let lines = starts_of_lines(reduced.trail.iter().filter(|it| it.actor == held.actor));
         let earlier: Vec<_> = lines.iter().rev().filter(|it| it.number < visit).take(MOVES_MAX).collect();
         let later: Vec<_> = lines.iter().filter(|it| it.number > visit).take(MOVES_MAX).collect();
         let mut conditions = Vec::new();
         for (lines, is_earlier) in [(earlier, true), (later, false)] {
-            let mut fails = shown(&held.place);
+            let mut fails = shown(stop_of(&reduced.run, 1).unwrap_or(&held.place));
             for line in lines {
-                let found = self.run(&varied(&reduced.run, |point| point.visit = line.number))?;
-                let place = shown(&line.place);
-                match found.map(|it| it.answer) {
-                    Some(Answer::SameFailure) => fails = place,
-                    Some(Answer::Passes) => {
-                        conditions.push(edge_of_window(&fails, &place, is_earlier));
-                        break;
-                    }
-                    _ => break,
+                let Some(found) = self.run(&varied(&reduced.run, |point| point.visit = line.number))? else {
+                    break;
+                };
+                let Some(place) = stop_of(&found.run, 1).map(shown) else { break };
+                if found.answer == Answer::Passes {
+                    conditions.push(edge_of_window(&fails, &place, is_earlier));
                 }
+                if !found.fails() {
+                    break;
+                }
+                fails = place;
             }
         }
         Ok(conditions)
     }
 }
 
-/// The run `fails` with the hold at one line, and `passes` with it at the start of the previous or the next.
+/// The place of the hold at the point (1), or of the first thread that has waited for it (2).
+fn stop_of<E>(run: &Recording<E>, which: u64) -> Option<&str> {
+    let number = run.case.holds? + which;
+    run.threads.holds().rfind(|it| it.number == number).map(|it| it.place.as_str())
+}
+
+/// The run `fails` with the hold at one place, and `passes` with it at an earlier or a later one.
 fn edge_of_window(fails: &str, passes: &str, is_earlier: bool) -> String {
-    let (verb, side) = if is_earlier { ("opens", "earlier") } else { ("closes", "later") };
-    let (from, to) = if is_earlier { (passes, fails) } else { (fails, passes) };
+    let (verb, side, from, to) =
+        if is_earlier { ("opens", "before", passes, fails) } else { ("closes", "after", fails, passes) };
     let place = if from == to { format!("within {from}") } else { format!("between {from} and {to}") };
-    format!(
-        "The window {verb} {place}: the run passes if the first thread stops {side}, at the start of {passes}."
-    )
+    format!("The first thread's window {verb} {place}: the run passes if it stops {side} that.")
 }
 
 fn summary<E>(reduced: &Reduced<E>, is_explained: bool) -> String {
@@ -202,7 +216,7 @@ fn summary<E>(reduced: &Reduced<E>, is_explained: bool) -> String {
 /// The first of each row of sightings of one thread at one line.
 fn starts_of_lines<'a>(sightings: impl Iterator<Item = &'a Sighting>) -> Vec<&'a Sighting> {
     let mut lines: Vec<_> = sightings.collect();
-    lines.dedup_by_key(|it| (it.thread_id, shown(&it.place)));
+    lines.dedup_by_key(|it| (it.actor, shown(&it.place)));
     lines
 }
 

@@ -45,6 +45,8 @@ impl Stepper {
     pub(crate) fn on_choice_begins(&mut self) {
         if let Some(process) = self.kernel.observers.holds.take_newly_threaded() {
             update_breakpoints(self, process);
+            let (observers, threads) = self.kernel.observed();
+            observers.holds.provoke_for_thread(threads, process);
         }
         let (observers, threads) = self.kernel.observed();
         observers.holds.hand_over_gil(threads);

@@ -159,18 +159,24 @@ impl Places {
         }
     }
 
-    /// Makes all places trap anew, or none. Places that do not exist yet are not traced.
-    pub(crate) fn set_traced(&mut self, tracee: Tracee, are_traced: bool) {
+    /// Makes all places trap anew at so many visits. Places that do not exist yet are not traced.
+    pub(crate) fn set_traced(&mut self, tracee: Tracee, visits: u8) {
+        let are_traced = visits > 0;
         match &mut self.kind {
             Kind::Compiled(files) => files.iter().for_each(|it| it.set_traced(tracee, are_traced)),
             Kind::Interpreted(counters) => counters.set_traced(tracee, are_traced),
             _ => return,
         }
-        self.traced = are_traced.then(Traced::default);
+        self.traced = are_traced.then(|| Traced::new(visits));
     }
 
     pub(crate) fn are_traced(&self) -> bool {
         self.traced.is_some()
+    }
+
+    /// Lets so many more places be armed.
+    pub(crate) fn grant(&mut self, count: u64) {
+        self.credit = CREDIT_MAX.min(self.credit + 1000 * count);
     }
 
     pub(crate) fn note_thread(&mut self) {

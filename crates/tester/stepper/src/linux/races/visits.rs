@@ -42,6 +42,8 @@ pub(crate) enum Provocation {
     /// The same, but the caller has arranged it, and will seldom repeat it.
     ArrangedCollision,
     Request,
+    /// A test of a suite may have started a thread.
+    Thread,
 }
 
 impl Provocation {
@@ -49,6 +51,7 @@ impl Provocation {
     pub(super) fn share_of(self, places: u64) -> u64 {
         match self {
             Self::Request => places / 2,
+            Self::Thread => places / 8,
             Self::ArrangedCollision => 4 * places,
             _ => places,
         }
@@ -89,6 +92,8 @@ pub(crate) struct Visit {
     pub(super) gil: Range<u64>,
     /// How often the thread has woken another one since it was at the place.
     pub(crate) wakes: u8,
+    /// On a trail, the address of the goroutine.
+    pub(super) goroutine: Option<u64>,
     /// The system call at whose entry the thread is, if it is at no place.
     pub(super) call: Option<i64>,
 }

@@ -57,7 +57,9 @@ impl Places {
 
     pub(crate) fn arm_focus(&mut self, _: Tracee, _: &Random) {}
 
-    pub(crate) fn set_traced(&mut self, _: Tracee, _: bool) {}
+    pub(crate) fn set_traced(&mut self, _: Tracee, _: u8) {}
+
+    pub(crate) fn grant(&mut self, _: u64) {}
 
     pub(crate) fn are_traced(&self) -> bool {
         false

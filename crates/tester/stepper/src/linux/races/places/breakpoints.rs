@@ -93,7 +93,8 @@ impl Breakpoints {
         visits.lift(tracee, self.code.site(place));
         let Some(text) = self.describe(tracee, place.address, registers.rbp) else { return Trap::Passed };
         let update = place.is_divisible.then(|| load_operand(tracee, registers)).flatten();
-        Trap::Place(Visit { place: text, address: registers.rip, is_own: true, update, ..Visit::default() })
+        let (address, goroutine) = (registers.rip, self.code.file.go().map(|_| registers.r14));
+        Trap::Place(Visit { place: text, address, is_own: true, update, goroutine, ..Visit::default() })
     }
 
     pub(super) fn visit(

@@ -6,23 +6,28 @@ use ovid_sorted::SortedMap;
 use super::text::{Change, Site};
 use crate::host::tracee::Tracee;
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Traced {
     /// By the address of a place in the program's own code, or the index of a counter in a library.
     visits: SortedMap<u64, u8>,
+    own_visits_max: u8,
     traps: u32,
     /// The breakpoint that has been removed for the latest thread to pass.
     lifted: Option<Site>,
 }
 
 impl Traced {
-    /// Counts a trap, and returns whether its place should trap again. A library gets more visits, because it
-    /// shares its counters with the program's own code.
+    pub(super) fn new(own_visits_max: u8) -> Self {
+        Self { visits: SortedMap::new(), own_visits_max, traps: 0, lifted: None }
+    }
+
+    /// Counts a trap, and returns whether its place should trap again. So does a library's at first, because
+    /// it shares its counters with the program's own code.
     pub(super) fn repeats(&mut self, key: u64, is_own: bool) -> bool {
         self.traps += 1;
         let visits = self.visits.entry(key).or_default();
         *visits = visits.saturating_add(1);
-        *visits < if is_own { OWN_VISITS_MAX } else { LIBRARY_VISITS_MAX } && self.traps < TRAPS_MAX
+        *visits < if is_own { self.own_visits_max } else { LIBRARY_VISITS_MAX } && self.traps < TRAPS_MAX
     }
 
     /// Puts the previous breakpoint back, and leaves this one for the next trap.
@@ -34,6 +39,5 @@ impl Traced {
     }
 }
 
-const OWN_VISITS_MAX: u8 = 4;
 const LIBRARY_VISITS_MAX: u8 = 8;
 const TRAPS_MAX: u32 = 20_000;

@@ -72,7 +72,7 @@ impl Holds {
 
     /// Call this when a process has started a thread, with which the parent can race at once.
     pub(crate) fn note_thread(&mut self, process: i32) {
-        self.grant_holds_to_thread();
+        self.grant_holds_to_thread(process);
         if let Some(places) = self.places.get_mut(&process) {
             places.note_thread();
         } else if self.longest_ns().is_some() || self.is_tracing() {

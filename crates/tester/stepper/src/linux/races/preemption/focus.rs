@@ -22,9 +22,9 @@ impl Holds {
 
     /// Arms the places of the focus, or all of them for a trail.
     pub(crate) fn arm_focus(&mut self, threads: ThreadTable<'_>, process: i32, tracee: Tracee) {
-        let (is_tracing, is_due) = (self.is_tracing(), self.is_focus_due(threads));
+        let (visits, is_due) = (self.traced_visits(), self.is_focus_due(threads));
         match self.places.get_mut(&process) {
-            Some(places) if is_tracing && !places.are_traced() => places.set_traced(tracee, true),
+            Some(places) if visits > 0 && !places.are_traced() => places.set_traced(tracee, visits),
             Some(places) if is_due => places.arm_focus(tracee, &self.random),
             _ => {}
         }

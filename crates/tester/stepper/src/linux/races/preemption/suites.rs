@@ -11,7 +11,7 @@ use ovid_sorted::{SortedMap, SortedSet};
 use super::{BRIEF_NS, Holds, TIME_SHARE};
 use crate::SourceLine;
 use crate::linux::kernel::threads::ThreadTable;
-use crate::linux::races::visits::Visit;
+use crate::linux::races::visits::{Provocation, Visit};
 
 #[derive(Clone, Default)]
 pub(super) struct Suite {
@@ -26,8 +26,22 @@ impl Holds {
         self.settings.is_some_and(|it| it.is_for_suite)
     }
 
-    pub(super) fn grant_holds_to_thread(&mut self) {
-        self.suite.granted = HOLDS_PER_THREAD;
+    /// A new thread may be a new test, which also needs places that trap.
+    pub(super) fn grant_holds_to_thread(&mut self, process: i32) {
+        if self.is_for_suite() && self.longest_ns().is_some() {
+            self.suite.granted = HOLDS_PER_THREAD;
+            if let Some(places) = self.places.get_mut(&process) {
+                places.grant(PLACES_PER_THREAD);
+                self.newly_threaded = Some(process);
+            }
+        }
+    }
+
+    /// Call this when the places of a process have been armed for its new thread.
+    pub(crate) fn provoke_for_thread(&mut self, threads: ThreadTable<'_>, process: i32) {
+        if self.is_for_suite() && self.longest_ns().is_some() {
+            self.provoke(threads, process, Provocation::Thread);
+        }
     }
 
     /// The time that a hold may take even if the budget is spent.
@@ -87,6 +101,7 @@ pub(super) fn until_other_ns(threads: ThreadTable<'_>) -> u64 {
 }
 
 const GENERATED_BY_GO: &str = "_testmain.go";
+const PLACES_PER_THREAD: u64 = 2;
 const HOLDS_PER_THREAD: u64 = 4;
 const STALL_NS: Range<u64> = 40_000_000..150_000_000;
 const STALL_ODDS: u64 = 3;

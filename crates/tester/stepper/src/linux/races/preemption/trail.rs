@@ -38,6 +38,15 @@ impl Holds {
         matches!(self.trail.stage, Stage::Seeking | Stage::Holding { .. })
     }
 
+    /// How often each place traps in this stage.
+    pub(super) fn traced_visits(&self) -> u8 {
+        match self.trail.stage {
+            Stage::Early | Stage::Over => 0,
+            Stage::Seeking => SEEKING_VISITS,
+            Stage::Holding { .. } => Sighting::VISITS_MAX,
+        }
+    }
+
     /// Whether the thread at the point is held now.
     pub(crate) fn is_at_point(&self) -> bool {
         matches!(self.trail.stage, Stage::Holding { .. })
@@ -75,39 +84,61 @@ impl Holds {
 
     /// Returns whether the running thread is held.
     pub(super) fn follow_trail(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
-        let Some(point) = self.point().filter(|_| visit.is_own && !self.is_held(threads.current)) else {
+        let Some(point) = self.point() else { return false };
+        if let Some(held) = self.held.get_mut(&threads.current) {
+            // It runs on until Python switches threads.
+            if visit.is_own {
+                held.visit.place = visit.place;
+            }
             return false;
-        };
-        let (thread_id, at_ns) = (threads.running().id, threads.now_ns());
-        let number = self.trail.count + 1;
-        self.trail.count = number;
-        let (place, site, is_during_hold) = (visit.place.clone(), visit.site(), self.is_at_point());
-        if number <= SIGHTINGS_MAX {
-            self.trail.sightings.push(Sighting { number, is_during_hold, thread_id, at_ns, place, site });
         }
         let takes_stacks = self.settings.is_some_and(|it| it.takes_stacks);
-        match self.trail.stage {
-            Stage::Seeking if number == point.visit => {
-                self.hold_at_point(threads, visit, point);
-                if takes_stacks && point.rival_visits.is_none() {
-                    self.trail.shown = vec![thread_id];
-                }
-                true
+        // Python's last switch before a line may be in a library, so a rival has to wait there too.
+        if let Stage::Holding { slot, end_ns } = self.trail.stage
+            && point.rival_visits.is_some_and(|it| it <= self.trail.count)
+            && (visit.is_own || !visit.gil.is_empty())
+        {
+            // A stale store would be a race of its own.
+            let visit = Visit { update: None, ..visit };
+            let number = self
+                .begin_hold(threads, visit, end_ns.saturating_sub(threads.now_ns()) + HEAD_START_NS)
+                .number;
+            if takes_stacks && self.held.get(&slot).is_some_and(|it| it.number + 1 == number) {
+                self.trail.shown = vec![threads[slot].id, threads.running().id];
             }
-            Stage::Holding { slot, end_ns } if point.rival_visits.is_some_and(|it| number > it) => {
-                // A stale store would be a race of its own.
-                let visit = Visit { update: None, ..visit };
-                self.begin_hold(threads, visit, end_ns.saturating_sub(at_ns) + HEAD_START_NS);
-                if takes_stacks && point.rival_visits == Some(number - 1) {
-                    self.trail.shown = vec![threads[slot].id, thread_id];
-                }
-                true
+            return true;
+        }
+        if !visit.is_own {
+            return false;
+        }
+        self.note_sighting(threads, &visit);
+        let is_seeking = self.trail.stage == Stage::Seeking;
+        let is_held = is_seeking && self.trail.count == point.visit;
+        if is_held {
+            self.hold_at_point(threads, visit, point);
+            if takes_stacks && point.rival_visits.is_none() {
+                self.trail.shown = vec![threads.running().id];
             }
-            Stage::Seeking if number >= SIGHTINGS_MAX => {
-                self.enter(threads, Stage::Over);
-                false
-            }
-            _ => false,
+        } else if is_seeking && self.trail.count >= SIGHTINGS_MAX {
+            self.enter(threads, Stage::Over);
+        }
+        is_held
+    }
+
+    fn note_sighting(&mut self, threads: ThreadTable<'_>, visit: &Visit) {
+        self.trail.count += 1;
+        if self.trail.count <= SIGHTINGS_MAX {
+            let thread_id = threads.running().id;
+            self.trail.sightings.push(Sighting {
+                number: self.trail.count,
+                is_during_hold: self.is_at_point(),
+                thread_id,
+                actor: visit.goroutine.unwrap_or(thread_id.unsigned_abs().into()),
+                runs_on: !visit.gil.is_empty(),
+                at_ns: threads.now_ns(),
+                place: visit.place.clone(),
+                site: visit.site(),
+            });
         }
     }
 
@@ -136,9 +167,10 @@ impl Holds {
 
     fn enter(&mut self, threads: ThreadTable<'_>, stage: Stage) {
         (self.trail.stage, self.trail.count) = (stage, 0);
+        let visits = self.traced_visits();
         for (&process, places) in &mut self.places {
             if let Some(slot) = threads.slots_of(process).next() {
-                places.set_traced(threads[slot].tracee, stage != Stage::Over);
+                places.set_traced(threads[slot].tracee, visits);
             }
         }
     }
@@ -148,6 +180,7 @@ fn length_ns(point: HoldPoint) -> u64 {
     point.length.as_nanos() as u64
 }
 
+const SEEKING_VISITS: u8 = 8;
 const SIGHTINGS_MAX: u32 = 8000;
 /// Enough for the held thread to finish what it has begun.
 const HEAD_START_NS: u64 = 1_000_000;

@@ -32,6 +32,7 @@ sys.path.insert(0, str(Path(__file__).resolve().with_name("systems")))
 
 import bug_grader
 import findings
+import known_races
 from bench import cpu_seconds
 from findings import ROOT, Failure
 
@@ -97,6 +98,24 @@ class Finding(Bug):
                     failing = findings.search(os.environ["OVID_BIN"], self.test, known, 2)
             failing = failing or findings.search(os.environ["OVID_BIN"], self.test, first)
             yield None if failing is None else f"seed {failing}"
+
+
+@dataclass
+class KnownRace(Bug):
+    """It counts as found only if its cause names a faulty line, or that line's function."""
+
+    race: known_races.Race
+    folder: Path = Path()
+
+    def prepare(self, folder: Path) -> None:
+        self.folder = folder
+        self.race.prepare(folder)
+
+    def search(self, seeds: range, hints: list[str]) -> Iterator[str | None]:
+        for seed in seeds:
+            command = self.race.command(os.environ["OVID_BIN"], (seed - 1) * known_races.SEEDS + 1)
+            named = self.race.grade(self.folder, findings.run(*command, folder=self.folder)[1])
+            yield named and f"its {named}"
 
 
 @dataclass
@@ -215,6 +234,8 @@ def known_bugs() -> Iterator[Bug]:
             yield BuiltSolution(f"{name}/mistake", lab, folder, starter=starter, enables_mistake=True)
     for test in findings.FINDINGS:
         yield Finding(f"findings/{test.removesuffix('.toml')}", test)
+    for name, race in known_races.RACES.items():
+        yield KnownRace(f"races/{name}", race)
 
 
 def patched(name: str, lab: str, folder: Path, starter: str | None = None) -> list[Bug]:

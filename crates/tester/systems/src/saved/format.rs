@@ -34,7 +34,8 @@ pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) ->
     let is_swept =
         !failure.case.crash_points.is_empty() || failure.faults.iter().any(|it| it.fault.withheld > 0);
     let has_machine = failure.case.machine != Machine::first();
-    let versions = [(4, has_machine), (3, is_swept || failure.seeds > 0), (2, !failure.sequel.is_empty())];
+    let is_latest = has_machine || failure.case.hold_point.is_some();
+    let versions = [(4, is_latest), (3, is_swept || failure.seeds > 0), (2, !failure.sequel.is_empty())];
     let version = versions.into_iter().find(|&(_, is_needed)| is_needed).map_or(1, |(version, _)| version);
     let mut lines = vec![HEADER.to_owned(), format!("version = {version}")];
     lines.push(match &failure.owner {

@@ -136,10 +136,8 @@ impl Subject for Nodes<'_> {
         recording.happened = host.run.happened();
         recording.work = ovid_search::work_of(&host.engine);
         recording.debugging = host.engine.debugging();
-        if recording.validity != Validity::Valid {
-            recording.threads =
-                Threads::of(&mut host.engine, recording.is_complete, |node| format!("n{node}"));
-        }
+        let has_failed = recording.validity != Validity::Valid && recording.is_complete;
+        recording.threads = Threads::of(&mut host.engine, has_failed, |node| format!("n{node}"));
         Ok(recording)
     }
 }

@@ -30,19 +30,21 @@ enum Stage {
         slot: usize,
         end_ns: u64,
     },
+    /// A rival in Python has yet to run on to its next switch.
+    Ending,
     Over,
 }
 
 impl Holds {
     pub(super) fn is_tracing(&self) -> bool {
-        matches!(self.trail.stage, Stage::Seeking | Stage::Holding { .. })
+        self.traced_visits() > 0
     }
 
     /// How often each place traps in this stage.
     pub(super) fn traced_visits(&self) -> u8 {
         match self.trail.stage {
             Stage::Early | Stage::Over => 0,
-            Stage::Seeking => SEEKING_VISITS,
+            Stage::Seeking | Stage::Ending => SEEKING_VISITS,
             Stage::Holding { .. } => Sighting::VISITS_MAX,
         }
     }
@@ -77,8 +79,10 @@ impl Holds {
 
     /// Call this when a hold has ended.
     pub(super) fn note_release_in_trail(&mut self, threads: ThreadTable<'_>, released: usize) {
-        if matches!(self.trail.stage, Stage::Holding { slot, .. } if slot == released) {
-            self.enter(threads, Stage::Over);
+        if self.trail.stage == Stage::Ending
+            || matches!(self.trail.stage, Stage::Holding { slot, .. } if slot == released)
+        {
+            self.enter(threads, if self.is_handing_over() { Stage::Ending } else { Stage::Over });
         }
     }
 
@@ -108,7 +112,7 @@ impl Holds {
             }
             return true;
         }
-        if !visit.is_own {
+        if !visit.is_own || self.trail.stage == Stage::Ending {
             return false;
         }
         self.note_sighting(threads, &visit);

@@ -14,6 +14,8 @@ pub struct Ending {
     /// Its last lines, as a [`quotation`].
     pub output: String,
     pub last_line: String,
+    /// If its time was up: the functions that each thread was in, from the innermost on.
+    pub stacks: Vec<Vec<String>>,
 }
 
 impl Ending {

@@ -17,6 +17,7 @@ pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
                 let name = rest.rsplit_once(" (run ").map_or(rest, |it| it.0).trim_end();
                 names.insert(number.to_owned(), name.to_owned());
                 reading.begin_span(name, Some(Mark::Line(place)));
+                reading.unfinished.insert(name.to_owned());
             }
             [_, "Test", number] | ["Test", number] => {
                 let Some(name) = number.strip_prefix('#').and_then(|it| names.get(it)) else { continue };

@@ -43,6 +43,11 @@ pub(crate) fn verbose_flag(has_marks: bool) -> &'static str {
     if has_marks { "-test.v=test2json" } else { "-test.v" }
 }
 
+/// The script that stands in for `go`. It adds `flags` to each `go test`.
+pub(crate) fn wrapper(flags: &str) -> String {
+    format!("{}{flags}\n", include_str!("reporters/go.sh").trim_end())
+}
+
 /// Whether a script's output has results of Go. Many other programs print `PASS` too.
 pub(crate) fn is_in(output: &Output) -> bool {
     output.lines().any(|line| {
@@ -167,6 +172,7 @@ impl Package {
     }
 
     fn print(&mut self, line: &str) {
+        self.reading.is_shuffled |= self.outputs.is_empty() && line.starts_with("-test.shuffle ");
         if let Some(output) = self.outputs.get_mut(&self.current) {
             output.push(line.strip_prefix("    ").unwrap_or(line));
         }
@@ -218,7 +224,6 @@ fn result(line: &str) -> Option<(&str, Outcome)> {
     RESULTS.iter().find_map(|&(marker, outcome)| Some((named(start, marker)?, outcome)))
 }
 
-pub(crate) const WRAPPER: &str = include_str!("reporters/go.sh");
 /// A binary puts this in front of its own lines.
 pub(crate) const MARK: char = '\x16';
 const RESULTS: [(&str, Outcome); 3] =

@@ -6,8 +6,8 @@
 //! from an autograder for [`gradescope`] or from a script's [`verdicts`]. Its [`timeline`] says what may have
 //! made a test fail. [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
 //!
-//! The [`output`] of a part is read as a stream. A [`watchdog`] ends a part that makes no progress, and a
-//! [`catalog`] keeps the results of many seeds in the space of one.
+//! A run may have another [`order`] of the tests. The [`output`] of a part is read as a stream. A [`watchdog`]
+//! ends a part that makes no progress, and a [`catalog`] keeps the results of many seeds in the space of one.
 //!
 //! This crate does not depend on a cluster. The caller runs each part and provides its [`Outputs`].
 //!
@@ -20,9 +20,11 @@ mod ctest;
 mod go;
 mod go_plan;
 mod gradescope;
+mod java;
 mod junit;
 mod libtest;
 mod nextest;
+mod order;
 mod output;
 mod part;
 mod preparation;
@@ -52,7 +54,7 @@ pub use self::runner::{ends_with_known_runner, ends_with_runner};
 pub use self::timeline::{Difference, DifferenceKind};
 pub use self::watchdog::{Expiry, Timeouts, Watchdog};
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they follow from flags")]
 pub struct Suite {
     pub command: Option<Command>,
@@ -79,6 +81,8 @@ pub struct Suite {
     pub only_lists: bool,
     /// The names after `--test`.
     pub chosen: Vec<String>,
+    /// Seeds the order of its tests; see [`Suite::arranged`].
+    pub shuffle: Option<u64>,
     /// Set when it has been built.
     pub parts: Option<Vec<Part>>,
 }

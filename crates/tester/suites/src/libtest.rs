@@ -15,7 +15,8 @@ pub(crate) fn read(output: &Output, list: &str, is_serial: bool) -> Reading {
     let planned: Vec<_> = list.lines().filter_map(|line| line.strip_suffix(": test")).collect();
     let mut all = Reading::default();
     let mut lines = output.lines();
-    while let Some(count) = lines.find_map(|line| announced_count(&line)) {
+    while let Some((count, is_shuffled)) = lines.find_map(|line| announcement(&line)) {
+        all.is_shuffled |= is_shuffled;
         let planned = if planned.len() == count { &planned[..] } else { &[] };
         let mut binary = Binary { count, planned, is_serial, ..Binary::default() };
         while binary.totals.is_none()
@@ -213,8 +214,11 @@ fn unreported<'a>(names: impl Iterator<Item = &'a str>, reading: &Reading) -> Ve
     names.filter(|name| !reported.contains(*name)).collect()
 }
 
-fn announced_count(line: &str) -> Option<usize> {
-    line.strip_prefix("running ")?.trim_end_matches('s').strip_suffix(" test")?.parse().ok()
+/// The number of tests, and whether they are shuffled.
+fn announcement(line: &str) -> Option<(usize, bool)> {
+    let (line, is_shuffled) = line.split_once(" (shuffle seed: ").map_or((line, false), |it| (it.0, true));
+    let count = line.strip_prefix("running ")?.trim_end_matches('s').strip_suffix(" test")?;
+    Some((count.parse().ok()?, is_shuffled))
 }
 
 /// The file to which a part writes the output of `--list`.

@@ -1,25 +1,30 @@
-//! Reads the status lines of nextest behind a script, where no flag can ask for its XML.
+//! Reads the status lines of nextest if it writes no XML: behind a script, or because a test hangs.
 
 use crate::output::Output;
 use crate::reading::{Outcome, Reading};
 
 /// Reads lines such as `   FLAKY 2/3 [   0.024s] (1/9) binary module::test` from standard error. Any other
-/// failure shows in the exit status.
+/// failure shows in the exit status. A test that has not ended is named only once it is slow.
 pub(crate) fn add_results(reading: &mut Reading, errors: &Output) {
     for line in errors.lines().skip_while(|line| !line.contains("Nextest run ID")) {
         let Some((status, rest)) = line.split_once(" [") else { continue };
         let Some((_, rest)) = rest.split_once("s] ") else { continue };
         let (outcome, message) = match status.split_whitespace().collect::<Vec<_>>()[..] {
-            ["PASS" | "LEAK"] => (Outcome::Passed, ""),
+            ["PASS" | "LEAK"] => (Some(Outcome::Passed), ""),
             ["FLAKY", ..] | ["TRY", _, "PASS" | "LEAK"] => {
-                (Outcome::Failed, "It passed only when it was repeated.")
+                (Some(Outcome::Failed), "It passed only when it was repeated.")
             }
-            [.., "FAIL" | "TIMEOUT"] => (Outcome::Failed, ""),
+            [.., "FAIL" | "TIMEOUT"] => (Some(Outcome::Failed), ""),
+            [.., word] if word.starts_with("SIG") || word == "ABORT" => (Some(Outcome::Failed), ""),
+            [.., "SLOW"] => (None, ""),
             _ => continue,
         };
         let names = if rest.starts_with('(') { rest.split_once(") ").map_or(rest, |it| it.1) } else { rest };
-        if let Some((binary, test)) = names.trim().split_once(' ') {
-            reading.add(&format!("{binary}.{}", test.trim_start()), outcome, message);
+        let Some((binary, test)) = names.trim().split_once(' ') else { continue };
+        let name = format!("{binary}.{}", test.trim_start());
+        match outcome {
+            Some(outcome) => reading.add(&name, outcome, message),
+            None => _ = reading.unfinished.insert(name),
         }
     }
 }

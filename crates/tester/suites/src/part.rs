@@ -4,19 +4,22 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use ovid_shell::{Command, Ending};
-use serde_json::json;
 
+use crate::order::{self, Template};
 use crate::output::Output;
 use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult, failed_tests};
 use crate::runner::{self, Format};
 use crate::{
-    FOLDER, Suite, ctest, go, go_plan, gradescope, junit, libtest, nextest, reporters, tap, verdicts,
+    FOLDER, Suite, ctest, go, go_plan, gradescope, java, junit, libtest, nextest, reporters, tap, verdicts,
 };
 
 /// One command of a suite.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Part {
     pub(crate) command: Command,
+    pub(crate) template: Template,
+    /// Whether it is the binary of a Go package or a Cargo target.
+    pub(crate) is_compiled: bool,
     /// What messages call it.
     pub(crate) title: String,
     pub(crate) source: Source,
@@ -39,7 +42,7 @@ pub struct Part {
 }
 
 /// Where the results of a part come from.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Source {
     Runners,
     /// A command that may start any runner.
@@ -57,7 +60,7 @@ pub(crate) enum Source {
 }
 
 /// What it means if no runner of a part shows.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Silence {
     Doubt,
     /// The part is one test with this name, and is judged by its exit status.
@@ -86,9 +89,9 @@ pub trait Outputs {
 /// What a host must do before a part starts.
 pub struct Installation {
     binary: Option<PathBuf>,
-    wraps_go: bool,
-    /// The names of the chosen tests, as JSON, if it has reporters.
-    chosen: Option<String>,
+    go_wrapper: Option<String>,
+    /// Set if it has reporters.
+    settings: Option<String>,
     lab_files: Option<String>,
     formats: Vec<Format>,
     /// Where earlier parts may have written reports, in the test's folder. These must be removed.
@@ -109,11 +112,11 @@ impl Installation {
         if let Some(binary) = &self.binary {
             files.push((binary.file_name().unwrap_or_default().into(), fs::read(binary)?, 0o755));
         }
-        if self.wraps_go {
-            files.push(("go".into(), go::WRAPPER.into(), 0o755));
+        if let Some(wrapper) = &self.go_wrapper {
+            files.push(("go".into(), wrapper.clone().into(), 0o755));
         }
-        if let Some(chosen) = &self.chosen {
-            let own = [(reporters::CHOSEN, &**chosen), (reporters::EVENTS, "")];
+        if let Some(settings) = &self.settings {
+            let own = [(reporters::SETTINGS, &**settings), (reporters::EVENTS, "")];
             let all = reporters::FILES.into_iter().chain(own);
             files.extend(all.map(|(name, text)| (name.into(), text.into(), 0o666)));
         }
@@ -135,6 +138,8 @@ impl Part {
     pub(crate) fn new(command: &Command, source: Source) -> Self {
         Self {
             command: command.clone(),
+            template: Template::default(),
+            is_compiled: false,
             title: command.text.clone(),
             source,
             formats: Vec::new(),
@@ -168,8 +173,8 @@ impl Part {
         let has_reporters = self.formats.contains(&Format::Events) || suite.lab_files.is_some();
         Installation {
             binary: self.binary.clone(),
-            wraps_go: self.wraps_go,
-            chosen: has_reporters.then(|| json!(chosen).to_string()),
+            go_wrapper: self.wraps_go.then(|| go::wrapper(&order::go_flags_of_script(suite))),
+            settings: has_reporters.then(|| order::settings(suite, chosen)),
             lab_files: suite.lab_files.as_ref().map(|names| names.join("\0")),
             formats: self.formats.clone(),
             results: match &self.source {
@@ -221,14 +226,10 @@ impl Part {
             // A `once` command may repeat a failed test, and its status says whether that was enough.
             reading.tests.retain(|test| test.outcome != Outcome::Failed);
         }
-        for name in reading.unfinished.iter().cloned() {
-            let message = format!(
-                "The suite gave {}, so the test did not finish.{}",
-                ending.how,
-                ending.unquoted_output()
-            );
-            reading.tests.push(TestResult::new(name, Outcome::Failed, message));
+        if self.has_watchdog(suite) && !suite.is_implied {
+            reading.unfinished.extend(ending.stacks.iter().filter_map(|calls| java::running_test(calls)));
         }
+        reading.fail_unfinished(ending);
         // A runner that only lists has no failures to explain another status.
         reading.may_lack_tests |=
             suite.only_lists && !matches!(ending.code, Some(0 | NO_TESTS)) && !reading.has_failure();
@@ -290,8 +291,10 @@ impl Part {
                             Err(error) => doubt = Some(format!("A report is not JUnit XML: {error}.")),
                         }
                     }
+                    // The XML is written at the end, and behind a script perhaps not at all.
+                    let lacks_xml = matches!(self.source, Source::Script) || !reading.has_ended;
                     ctest::add_tries(&mut reading, output);
-                    if matches!(self.source, Source::Script) {
+                    if lacks_xml {
                         nextest::add_results(&mut reading, &printed[1]);
                     }
                     continue;
@@ -382,8 +385,8 @@ impl Part {
         }
         let error = reading.error.as_ref().map(|error| format!(". {error}")).unwrap_or_default();
         let noun = if suite.is_implied { "command" } else { "suite" };
-        let output = ending.output.replace(go::MARK, "");
-        let text = format!("The {noun} `{}` gave {}{error}{output}", self.title, ending.how);
+        let (waits, output) = (reading.describe_waits(ending), ending.output.replace(go::MARK, ""));
+        let text = format!("The {noun} `{}` gave {}{error}{waits}{output}", self.title, ending.how);
         Some(Failure { text, symptom: ending.symptom(&self.command) })
     }
 }

@@ -11,9 +11,10 @@ use ovid_shell::{self as shell, Command, Word};
 
 use self::build_tools::BuildTools;
 pub use self::compilation::BuildFailure;
+pub(crate) use self::doctests::is_name as is_doctest;
 use crate::part::{Part, Silence, Source};
 use crate::runner::{self, Format, Runner};
-use crate::{Suite, gradescope, junit, reporters};
+use crate::{Suite, gradescope, junit, order, reporters};
 
 /// Runs the file's own script `build`, if it has one.
 pub fn build(script: Option<&Command>, base: &Path) -> anyhow::Result<()> {
@@ -47,16 +48,17 @@ impl Suite {
                 parts = compiled;
             } else {
                 compilation::build_for_nextest(self, command, base)?;
-                parts.push(whole(self, command, base, &self.chosen));
+                parts.push(whole(self, command, base));
             }
         }
         let is_chosen = |name| !self.only_lists && (self.chosen.is_empty() || self.chosen.contains(name));
         let cases = self.cases.iter().filter(|(name, _)| is_chosen(name));
         parts.extend(cases.map(|(name, command)| case(self, name, command, base)));
-        if self.lab_files.is_some() {
-            for part in &mut parts {
+        for part in &mut parts {
+            if self.lab_files.is_some() {
                 reporters::watch_imports(&mut part.command);
             }
+            part.seal(self);
         }
         self.parts = Some(parts);
         Ok(())
@@ -84,26 +86,35 @@ fn autograder(suite: &Suite, command: &Command, base: &Path) -> Option<Part> {
 }
 
 /// A part that runs a whole command on the test's host.
-fn whole(suite: &Suite, original: &Command, base: &Path, chosen: &[String]) -> Part {
+fn whole(suite: &Suite, original: &Command, base: &Path) -> Part {
     let mut part = Part::new(original, Source::Runners);
     let mut runners = Vec::new();
-    let lists = |runner| suite.only_lists && matches!(runner, Runner::Go | Runner::GoBinary { .. });
     let mut commands = runner::find(&original.text, base);
     // Before other commands, such a build usually only prepares them.
     if let Some((runner @ None, words)) = commands.last_mut() {
         *runner = runner::of_build(words);
     }
+    let tools = if suite.is_implied { BuildTools::default() } else { BuildTools::of(base) };
+    let junit_shuffle =
+        |runner| order::junit_shuffle(runner).filter(|_| suite.is_plain() && !tools.orders_junit);
     let has_script = commands.iter().any(|(runner, words)| runner.is_none() && words[0].text != "cd");
     for (place, (runner, words)) in commands.into_iter().enumerate().rev() {
         // A `once` command is a suite only for the runners of `ends_with_runner`.
         let is_wanted = |it: &Runner| !suite.is_implied || it.format() != Format::Junit;
         let Some(runner) = runner.filter(is_wanted) else { continue };
-        let flags =
-            if lists(runner) { runner::go_list_flag(&words) } else { runner.flags(&words, place, chosen) };
+        let mut flags = if lists(suite, runner) {
+            runner::go_list_flag(&words)
+        } else {
+            runner.flags(&words, place) + &part.slots_of(runner, &words, suite)
+        };
+        flags.extend(junit_shuffle(runner).filter(|_| runner != Runner::Gradle).map(|it| part.slot(it)));
         runner.add_flags(&mut part.command.text, &words, &flags);
         runners.push(runner);
     }
-    let tools = if suite.is_implied { BuildTools::default() } else { BuildTools::of(base) };
+    if let Some(slot) = junit_shuffle(Runner::Gradle).filter(|_| runners.contains(&Runner::Gradle)) {
+        let marker = part.slot(slot);
+        part.command.text.insert_str(0, &format!("{marker} "));
+    }
     if has_script || runners.contains(&Runner::Maven) {
         tools.forget_results(&mut part.command);
     }
@@ -134,20 +145,29 @@ fn whole(suite: &Suite, original: &Command, base: &Path, chosen: &[String]) -> P
     if suite.only_lists {
         reporters::only_list(&mut part.command);
     }
-    let is_script = matches!(part.source, Source::Script);
+    part.formats = formats(suite, &runners, matches!(part.source, Source::Script));
+    part
+}
+
+fn lists(suite: &Suite, runner: Runner) -> bool {
+    suite.only_lists && matches!(runner, Runner::Go | Runner::GoBinary { .. })
+}
+
+/// The formats of a whole command, whose `runners` are only possible ones if it `is_script`.
+fn formats(suite: &Suite, runners: &[Runner], is_script: bool) -> Vec<Format> {
     let format =
-        |&runner: &Runner| if lists(runner) && !is_script { Format::GoList } else { runner.format() };
-    part.formats = runners.iter().map(format).collect();
-    part.formats.dedup();
+        |&runner: &Runner| if lists(suite, runner) && !is_script { Format::GoList } else { runner.format() };
+    let mut formats: Vec<_> = runners.iter().map(format).collect();
+    formats.dedup();
     // Elsewhere a silent command is judged by its status, which a file or a line that looks like a result
     // must not change.
     let is_suite_of_file = is_script && !suite.is_bare && !suite.is_implied;
-    part.formats.extend(is_suite_of_file.then_some(Format::Gradescope));
+    formats.extend(is_suite_of_file.then_some(Format::Gradescope));
     if is_script || runners == [Runner::Node] {
-        part.formats.push(Format::Tap);
+        formats.push(Format::Tap);
     }
-    part.formats.extend(is_suite_of_file.then_some(Format::Verdicts));
-    part
+    formats.extend(is_suite_of_file.then_some(Format::Verdicts));
+    formats
 }
 
 fn with_results(suite: &Suite, command: &Command, path: &Path, base: &Path) -> Part {
@@ -188,7 +208,7 @@ fn case(suite: &Suite, name: &str, command: &Command, base: &Path) -> Part {
     {
         // An early exit of the launcher leaves no trace but the lack of its report.
         let needs_report = suite.is_graded || last == Some(Runner::JunitConsole);
-        return Part { source: source(), needs_report, ..whole(suite, command, base, &[]) };
+        return Part { source: source(), needs_report, ..whole(suite, command, base) };
     }
     for (runner, words) in runner::find(&command.text, base).into_iter().rev() {
         match runner {

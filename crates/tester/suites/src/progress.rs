@@ -9,6 +9,7 @@ use crate::{Suite, covers};
 
 /// What a run has seen of its suite.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct Progress {
     /// Those of the latest phase that counts.
     results: Distinct,
@@ -22,6 +23,10 @@ pub struct Progress {
     is_reported: bool,
     /// Whether a part has ended, or may have, before it named all its tests.
     pub may_lack_tests: bool,
+    /// Whether a runner has said that it shuffles its tests.
+    pub is_shuffled: bool,
+    /// Whether a test has run that was not chosen.
+    pub has_run_others: bool,
     /// The number of announced tests that have not begun.
     pub not_run: usize,
     /// The number of tests that have failed while errors were allowed.
@@ -104,6 +109,9 @@ impl Progress {
     /// Takes the results of a part that counts. `doubt` says why some may be missing.
     pub fn add(&mut self, suite: &Suite, reading: Reading, doubt: Option<String>) {
         self.may_lack_tests |= doubt.is_some() || !reading.is_complete();
+        self.is_shuffled |= reading.is_shuffled;
+        self.has_run_others |=
+            reading.tests.iter().any(|it| it.outcome != Outcome::Skipped && !suite.includes(&it.name));
         self.not_run += reading.not_run;
         self.doubt = self.doubt.take().or(doubt);
         self.is_reported |= reading.has_ended || !reading.tests.is_empty();

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_shell::excerpt;
+use ovid_shell::{Ending, excerpt};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -72,6 +72,10 @@ pub struct Reading {
     pub(crate) has_silent_runner: bool,
     /// Whether a script has failed, and so may have left out its later tests.
     pub(crate) may_lack_tests: bool,
+    /// Whether a runner has said that it shuffles its tests.
+    pub(crate) is_shuffled: bool,
+    /// What keeps each process of Node.js from ending, by its id.
+    pub(crate) waits: SortedMap<u32, Vec<String>>,
     /// Says that a result rests on less than a runner's report.
     pub(crate) note: Option<String>,
     pub(crate) spans: Vec<Span>,
@@ -224,6 +228,20 @@ impl Reading {
         }
     }
 
+    pub(crate) fn fail_unfinished(&mut self, ending: &Ending) {
+        let (how, waits, output) = (&ending.how, self.describe_waits(ending), ending.unquoted_output());
+        for name in self.unfinished.iter().cloned() {
+            let message = format!("The suite gave {how}, so the test did not finish.{waits}{output}");
+            self.tests.push(TestResult::new(name, Outcome::Failed, message));
+        }
+    }
+
+    /// Lines to append to a message, if the part has not ended.
+    pub(crate) fn describe_waits(&self, ending: &Ending) -> String {
+        let waits = self.waits.values().flatten().filter(|_| ending.code.is_none());
+        waits.take(WAITS_MAX).flat_map(|wait| ["\nNode.js waits for ", wait]).collect()
+    }
+
     /// Keeps only the results of a part that was stopped through no fault of a test.
     #[must_use]
     pub fn interrupted(self) -> Self {
@@ -238,6 +256,8 @@ impl Reading {
         self.error = self.error.take().or(other.error);
         self.spans.extend(other.spans.into_iter().map(|span| Span { test: named(&span.test), ..span }));
         self.subtest_steps.extend(other.subtest_steps);
+        self.waits.extend(other.waits);
+        self.is_shuffled |= other.is_shuffled;
         self.not_run += other.not_run;
         self.has_ended |= other.has_ended;
         self.is_cut_short |= other.is_cut_short;
@@ -266,5 +286,6 @@ impl Distinct {
     }
 }
 
+const WAITS_MAX: usize = 8;
 /// The grader knows this name.
 pub(crate) const OVERALL: &str = "(overall)";

@@ -7,11 +7,12 @@
 
 use std::path::Path;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_shell::{self as shell, Command, excerpt, quotation};
 use serde::Deserialize;
 
 use crate::output::Output;
-use crate::reading::{Grading, Mark, Outcome, Reading};
+use crate::reading::{Grading, Mark, Outcome, Reading, TestResult};
 use crate::runner::Runner;
 use crate::{FOLDER, junit};
 
@@ -39,6 +40,20 @@ enum Event {
     Rename {
         name: String,
         ns: Option<u64>,
+    },
+    /// A test has ended whose runner reports it only later, and never if another test hangs.
+    Stop {
+        name: String,
+        outcome: Outcome,
+        message: String,
+        ns: Option<u64>,
+    },
+    /// The runner shuffles its tests.
+    Shuffle,
+    /// All that keeps a process of Node.js from ending.
+    Wait {
+        process: u32,
+        reasons: Vec<String>,
     },
     Result {
         name: String,
@@ -133,7 +148,7 @@ pub(crate) fn watch_node_files(command: &mut Command) {
 pub(crate) fn read(events: &str) -> Reading {
     let mut reading = Reading::default();
     let (mut launches, mut open_runs) = (0_usize, 0);
-    let mut plan = Plan::default();
+    let (mut plan, mut stopped) = (Plan::default(), Reading::default());
     for line in events.lines() {
         let event = serde_json::from_str(line);
         if let Ok(event) = &event {
@@ -155,6 +170,13 @@ pub(crate) fn read(events: &str) -> Reading {
                 reading.end_span(&name, ns.map(Mark::Clock));
                 reading.unfinished.remove(&name);
             }
+            Ok(Event::Stop { name, outcome, message, ns }) => {
+                reading.end_span(&name, ns.map(Mark::Clock));
+                reading.unfinished.remove(&name);
+                stopped.add(&name, outcome, &message);
+            }
+            Ok(Event::Shuffle) => reading.is_shuffled = true,
+            Ok(Event::Wait { process, reasons }) => _ = reading.waits.insert(process, reasons),
             Ok(Event::Result { name, outcome, message, ns, grading }) => {
                 reading.end_span(&name, ns.map(Mark::Clock));
                 reading.add(&name, outcome, &message);
@@ -169,12 +191,16 @@ pub(crate) fn read(events: &str) -> Reading {
             Ok(Event::Junit { xml }) => {
                 if let Ok(found) = junit::read(&xml) {
                     launches = launches.saturating_sub(1);
+                    for test in &found.tests {
+                        reading.unfinished.remove(&test.name);
+                    }
                     reading.append("", found);
                 }
             }
             Err(error) => reading.error = Some(format!("A result cannot be read: {error}.")),
         }
     }
+    add_stopped(&mut reading, stopped.tests, launches > 0 || open_runs != 0);
     if open_runs != 0 && reading.unfinished.is_empty() {
         reading.error = Some("The runner did not report its end.".to_owned());
     }
@@ -182,6 +208,16 @@ pub(crate) fn read(events: &str) -> Reading {
     reading.has_silent_runner = launches > 0;
     reading.is_cut_short |= launches > 0 || open_runs != 0 || !reading.unfinished.is_empty();
     reading
+}
+
+/// Puts the results in the order in which their tests have `stopped`. If the runner `is_cut_short`, these stand
+/// in for the results that it has not reported.
+fn add_stopped(reading: &mut Reading, stopped: Vec<TestResult>, is_cut_short: bool) {
+    let places: SortedMap<_, _> = stopped.iter().map(|it| it.name.clone()).zip(0..).collect();
+    if is_cut_short {
+        reading.tests.extend(stopped);
+    }
+    reading.tests.sort_by_key(|test| places.get(&test.name).copied().unwrap_or(usize::MAX));
 }
 
 /// Looks in a script's output for the failure of a runner that has not loaded the reporter.
@@ -235,21 +271,25 @@ fn with_prefix(line: &str, name: &str, prefix: &str) -> String {
     result
 }
 
-pub(crate) const FILES: [(&str, &str); 11] = [
+pub(crate) const FILES: [(&str, &str); 15] = [
     ("sitecustomize.py", include_str!("reporters/sitecustomize.py")),
     ("ovid_reporter.py", include_str!("reporters/ovid_reporter.py")),
+    ("ovid_order.py", include_str!("reporters/ovid_order.py")),
     ("ovid_gradescope.py", include_str!("reporters/ovid_gradescope.py")),
     ("ovid_stand_ins.py", include_str!("reporters/ovid_stand_ins.py")),
     ("ovid_imports.py", include_str!("reporters/ovid_imports.py")),
     ("preload.cjs", include_str!("reporters/preload.cjs")),
     ("node_reporter.cjs", include_str!("reporters/node_reporter.cjs")),
+    ("node_tests.cjs", include_str!("reporters/node_tests.cjs")),
+    ("node_waits.cjs", include_str!("reporters/node_waits.cjs")),
     ("jest_reporter.cjs", include_str!("reporters/jest_reporter.cjs")),
     ("mocha_reporter.cjs", include_str!("reporters/mocha_reporter.cjs")),
     ("vitest_reporter.mjs", include_str!("reporters/vitest_reporter.mjs")),
+    ("vitest_setup.mjs", include_str!("reporters/vitest_setup.mjs")),
     ("reporter.rb", include_str!("reporters/reporter.rb")),
 ];
-/// Python's reporter reads the first of these files, and all reporters write the second.
-pub(crate) const CHOSEN: &str = "chosen.json";
+/// The reporters read the first of these files, and write the second.
+pub(crate) const SETTINGS: &str = "settings";
 pub(crate) const EVENTS: &str = "events.jsonl";
 /// For [`watch_imports`]: their names, separated by NUL.
 pub(crate) const LAB_FILES: &str = "lab-files";

@@ -110,11 +110,8 @@ pub(crate) fn use_one_thread(command: &mut Command) {
     command.env.entry("RUST_TEST_THREADS".to_owned()).or_insert_with(|| "1".to_owned());
 }
 
-/// A flag with a space in front of it, or nothing if all tests run.
+/// A flag with a space in front of it.
 pub(crate) fn go_filter(chosen: &[String]) -> String {
-    if chosen.is_empty() {
-        return String::new();
-    }
     let names: Vec<_> =
         chosen.iter().filter_map(|name| name.rsplit('.').next()).map(regex_lite::escape).collect();
     format!(" -test.run {}", quoted(&format!("^({})$", names.join("|"))))
@@ -173,14 +170,12 @@ impl Runner {
     }
 
     /// What to add to the runner's `words`, with a space in front. `place` numbers the commands of a line.
-    pub(crate) fn flags(self, words: &[Word], place: usize, chosen: &[String]) -> String {
+    pub(crate) fn flags(self, words: &[Word], place: usize) -> String {
         let has = |flag| words.iter().any(|word| word.text.starts_with(flag));
         match self {
-            Self::Go if has("-count") => format!(" -v{}", go_filter(chosen)),
-            Self::Go => format!(" -v -count=1{}", go_filter(chosen)),
-            Self::GoBinary { has_marks } => {
-                format!(" {} -test.paniconexit0{}", go::verbose_flag(has_marks), go_filter(chosen))
-            }
+            Self::Go if has("-count") => " -v".to_owned(),
+            Self::Go => " -v -count=1".to_owned(),
+            Self::GoBinary { has_marks } => format!(" {} -test.paniconexit0", go::verbose_flag(has_marks)),
             Self::Nextest => format!(" --tool-config-file ovid:/tmp/{FOLDER}/{NEXTEST_SETTINGS}"),
             Self::Ctest => format!(" --output-junit /tmp/{FOLDER}/ctest-{place}.xml"),
             Self::Gotestsum => format!(" --junitfile /tmp/{FOLDER}/gotestsum-{place}.xml"),

@@ -63,10 +63,13 @@ impl Engine {
     }
 
     /// The stacks of all threads of a host, as lines for a report. They lack the frames whose place contains
-    /// `hidden`, and all variables, which may hold secrets. The run is not affected.
-    pub fn describe_stacks(&mut self, host: NamedHost, hidden: &str) -> Vec<String> {
-        let stacks = self.stacks(&[host.number], ovid_stepper::StackScope::All);
-        self.describe(host, stacks, Some(hidden), None)
+    /// `hidden`, and all variables, which may hold secrets. Also returns all functions on each stack. The run is
+    /// not affected.
+    pub fn describe_stacks(&mut self, host: NamedHost, hidden: &str) -> (Vec<String>, Vec<Vec<String>>) {
+        let mut stacks = self.stacks(&[host.number], ovid_stepper::StackScope::All);
+        let lines = self.describe(host, &mut stacks, Some(hidden), None);
+        let threads = stacks.into_iter().flat_map(|it| it.process.threads);
+        (lines, threads.map(|thread| thread.frames.into_iter().map(|it| it.function).collect()).collect())
     }
 
     /// Names the thread that has cost the most real time, and shows its stack in the same way. `name` gives
@@ -79,21 +82,21 @@ impl Engine {
         let heading = format!("The busiest is {} on {}.", printable(&busiest.name, ""), host.name);
         let mut stacks = self.stacks(&[number], ovid_stepper::StackScope::All);
         stacks.retain(|it| it.process.id == busiest.process);
-        [vec![heading], self.describe(host, stacks, None, Some(busiest.id))].concat()
+        [vec![heading], self.describe(host, &mut stacks, None, Some(busiest.id))].concat()
     }
 
     /// Shows all threads unless the runtime tells which one has the id `only`.
     fn describe(
         &mut self,
         host: NamedHost,
-        mut stacks: Vec<Stacks>,
+        stacks: &mut Vec<Stacks>,
         hidden: Option<&str>,
         only: Option<i32>,
     ) -> Vec<String> {
         let mut lines = Vec::new();
         if stacks.iter().any(|it| it.lacks_dump) {
             match self.scratch_copy() {
-                Ok(copy) => copy.add_dumps(&mut stacks, ovid_stepper::StackScope::All),
+                Ok(copy) => copy.add_dumps(stacks, ovid_stepper::StackScope::All),
                 Err(error) => {
                     lines.push(format!("The run cannot be copied to ask its runtimes for stacks: {error}."));
                 }
@@ -110,7 +113,8 @@ impl Engine {
                 frame.details.clear();
             }
         }
-        lines.extend(listing::of_one_host(&Look { hosts: vec![host], ..Look::default() }, &stacks));
+        stacks.retain(|it| only.is_some() || !it.is_idle_node());
+        lines.extend(listing::of_one_host(&Look { hosts: vec![host], ..Look::default() }, stacks));
         lines
     }
 

@@ -18,6 +18,17 @@ pub(super) struct Stacks {
     pub(super) failure: Option<String>,
 }
 
+impl Stacks {
+    /// Whether it is Node.js in its event loop, where all stacks look the same.
+    pub(super) fn is_idle_node(&self) -> bool {
+        let frames = || self.process.threads.iter().take(1).flat_map(|it| &it.frames);
+        self.process.runtime == Runtime::Node
+            && !self.lacks_dump
+            && frames().any(|it| it.function == "uv__io_poll" || it.function.starts_with("epoll_"))
+            && !frames().any(|it| it.is_own)
+    }
+}
+
 impl Engine {
     /// The processes of these hosts, as far as they can be read from outside.
     pub(super) fn stacks(&self, hosts: &[u32], scope: StackScope) -> Vec<Stacks> {

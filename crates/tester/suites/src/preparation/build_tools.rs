@@ -13,10 +13,13 @@ use crate::FOLDER;
 
 /// The tools whose files are in or near the suite's folder.
 #[derive(Clone, Copy, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(super) struct BuildTools {
     has_go: bool,
     pub(super) has_gradle: bool,
     has_maven_cache: bool,
+    /// Whether the project chooses the order of `JUnit`'s tests, which a flag would override.
+    pub(super) orders_junit: bool,
 }
 
 impl BuildTools {
@@ -61,6 +64,9 @@ impl BuildTools {
             has(&["settings.gradle", "settings.gradle.kts", "build.gradle", "build.gradle.kts"]);
         self.has_maven_cache |=
             fs::read_to_string(folder.join(".mvn/extensions.xml")).is_ok_and(|it| it.contains("build-cache"));
+        let sets_order = |text: String| text.contains(".order.default") || text.contains("runOrder");
+        self.orders_junit |=
+            JUNIT_FILES.iter().any(|it| fs::read_to_string(folder.join(it)).is_ok_and(sets_order));
         if depth == 0 {
             return;
         }
@@ -75,3 +81,10 @@ impl BuildTools {
 }
 
 const DEPTH_MAX: usize = 3;
+const JUNIT_FILES: [&str; 5] = [
+    "junit-platform.properties",
+    "src/test/resources/junit-platform.properties",
+    "pom.xml",
+    "build.gradle",
+    "build.gradle.kts",
+];

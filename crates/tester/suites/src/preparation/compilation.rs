@@ -13,6 +13,7 @@ use ovid_shell::{self as shell, Command, Word, excerpt, quotation, quoted};
 use serde_json::json;
 
 use super::doctests::{self, Doctests};
+use crate::order::{self, Slot};
 use crate::output::Output;
 use crate::part::{Part, Silence, Source};
 use crate::runner::{self, Format, Runner};
@@ -239,17 +240,15 @@ impl Compiled<'_> {
     /// `None` if the binary has none of the chosen tests.
     fn part(&self, start: &Start) -> anyhow::Result<Option<Part>> {
         let (suite, is_go) = (self.suite, self.runner == Runner::Go);
-        let mut part = Part::new(self.command, Source::Runners);
+        let mut part = Part { is_compiled: true, ..Part::new(self.command, Source::Runners) };
         if self.has_several && !start.name.is_empty() {
             part.prefix = format!("{}{}", start.name, if is_go { "." } else { "::" });
         }
-        let own = suite.chosen.iter().filter_map(|name| name.strip_prefix(&part.prefix));
-        let mut own: Vec<_> = own.filter(|it| !it.contains('.')).map(str::to_owned).collect();
         let bytes = fs::read(&start.binary).context("cannot read a test binary")?;
-        let is_one_test = !is_go && !suite.is_graded && !libtest::is_in(&bytes);
-        if is_one_test && suite.chosen.contains(&start.name) {
-            own.clear();
-        } else if own.is_empty() && !suite.chosen.is_empty() {
+        if !is_go && !suite.is_graded && !libtest::is_in(&bytes) {
+            part.silence = Silence::Status(start.name.clone());
+        }
+        if !suite.chosen.is_empty() && !part.may_have_any(suite) {
             return Ok(None);
         }
         let file = start.binary.file_name().context("a test binary has no name")?;
@@ -262,8 +261,11 @@ impl Compiled<'_> {
             arguments.push(if suite.only_lists {
                 runner::go_list_flag(&words)
             } else {
-                runner::go_filter(&own)
+                part.slot(Slot::GoTests)
             });
+            let can_shuffle = suite.is_plain() && memchr::memmem::find(&bytes, b"test.shuffle").is_some();
+            let shuffle = order::go_shuffle(words.iter().map(|it| &*it.text)).filter(|_| can_shuffle);
+            let shuffle = shuffle.map(|slot| part.slot(slot)).unwrap_or_default();
             part.go_plan =
                 crate::go_plan::tests(&self.base.join(&start.folder), &bytes, &arguments.join(" "));
             if !suite.is_graded && go::has_test_main(&self.base.join(&start.folder)) {
@@ -271,16 +273,13 @@ impl Compiled<'_> {
             }
             let format = if suite.only_lists { Format::GoList } else { Format::GoBinary };
             (part.binary, part.formats) = (Some(start.binary.clone()), vec![format]);
-            format!("{}{copy} {}", self.wrappers, arguments.join(" "))
+            format!("{}{copy} {}{shuffle}", self.wrappers, arguments.join(" "))
         } else {
-            if !own.is_empty() && !arguments.iter().any(|it| it == "--exact") {
-                arguments.push("--exact".to_owned());
-            }
-            arguments.extend(own.iter().map(|name| quoted(name)));
-            if is_one_test {
-                part.silence = Silence::Status(start.name.clone());
-            }
-            self.cargo_line(start, &mut part, copy, &arguments.join(" "))
+            let tests =
+                part.slot(Slot::LibtestTests { is_exact: arguments.iter().any(|it| it == "--exact") });
+            let shuffle = order::libtest_shuffle(&bytes, &arguments).filter(|_| suite.is_plain());
+            let shuffle = shuffle.map(|slots| slots.map(|it| part.slot(it))).unwrap_or_default();
+            self.cargo_line(start, &mut part, copy, &(arguments.join(" ") + &tests), &shuffle)
         };
         part.command.text = format!("cd {} && {line}", quoted(&start.folder.to_string_lossy()));
         Ok(Some(part))
@@ -343,8 +342,15 @@ impl Compiled<'_> {
         steps
     }
 
-    /// Starts a binary as Cargo would, and completes its part.
-    fn cargo_line(&self, start: &Start, part: &mut Part, copy: String, arguments: &str) -> String {
+    /// Starts a binary as Cargo would, and completes its part. The markers of `shuffle` go around the call.
+    fn cargo_line(
+        &self,
+        start: &Start,
+        part: &mut Part,
+        copy: String,
+        arguments: &str,
+        shuffle: &[String; 2],
+    ) -> String {
         part.formats = vec![Format::Libtest];
         let mut steps = self.exports(start, part);
         // A test may look for programs beside its own binary.
@@ -363,7 +369,7 @@ impl Compiled<'_> {
         } else if matches!(part.silence, Silence::Doubt) {
             steps.push(format!("{call} --list >/tmp/{FOLDER}/{}", libtest::LIST));
         }
-        steps.push(call);
+        steps.push(format!("{}{call}{}", shuffle[0], shuffle[1]));
         steps.join(" && ")
     }
 

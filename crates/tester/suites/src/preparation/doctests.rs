@@ -32,7 +32,7 @@ pub(super) struct Doctest {
 }
 
 /// Whether a name in a report is that of a documentation test.
-pub(super) fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     name.contains(" (line ")
 }
 

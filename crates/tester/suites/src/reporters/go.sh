@@ -28,4 +28,5 @@ case ${1-} in
     shift
     ;;
 esac
+# The flags for the order and the choice of tests are appended to this line.
 exec go test -v -count=1 "$@"

@@ -1,7 +1,7 @@
 // Reports the tests of Mocha, whose XML has only the last try of each.
 "use strict";
 
-const { emit, result } = require("./preload.cjs");
+const { emit, isChosen, result, shuffled } = require("./preload.cjs");
 
 function nameOf({ parent, title }) {
   const suite = parent ? parent.fullTitle() : "";
@@ -13,8 +13,15 @@ function messageOf(error) {
   return (stack.includes(message) ? stack : `${message}\n${stack}`).replace(/\n +at .*(node_modules|\bnode:).*/g, "");
 }
 
+function arrange(suite) {
+  suite.tests = shuffled(suite.tests.filter((test) => isChosen(nameOf(test))), nameOf);
+  suite.suites = shuffled(suite.suites, nameOf);
+  suite.suites.forEach(arrange);
+}
+
 module.exports = class {
   constructor(runner) {
+    if (runner.suite) arrange(runner.suite);
     let running;
     const report = (test, outcome, message) => {
       const name = nameOf(test);

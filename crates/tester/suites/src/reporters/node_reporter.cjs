@@ -54,3 +54,5 @@ module.exports = async function* (events) {
   emit("end");
   yield "";
 };
+
+Object.assign(module.exports, { messageOf, outcomeOf });

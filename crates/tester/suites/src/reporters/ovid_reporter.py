@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import sys
-from json import dumps, load
+from json import dumps
 from os import getpid, write  # Tests may replace these in their module.
 from time import CLOCK_MONOTONIC, clock_gettime_ns
 from traceback import format_exception
@@ -35,8 +35,7 @@ class Run:
     def __init__(self) -> None:
         Run.is_announced = False
         self.folder = os.environ.pop(VARIABLE)
-        with open(f"{self.folder}/chosen.json", encoding="utf-8") as file:
-            self.chosen = set(load(file))
+        self.order, self.chosen = settings(self.folder)
         self.process = getpid()
         self.events = os.open(f"{self.folder}/events.jsonl", os.O_WRONLY | os.O_APPEND)
         self.reported: set[str] = set()
@@ -97,6 +96,8 @@ class UnittestRun(Run):
         self.subtests: dict[str, dict[str, str]] = {}
         found = {name_of(test) for test in leaves(suite)}
         self.has_all_chosen = bool(self.chosen) and self.chosen <= found
+        if self.order:
+            self.order.shuffle_suite(suite, leaves)
         self.select(suite)
         self.emit("plan", count=len(self.planned))
 
@@ -170,7 +171,9 @@ class PytestRun(Run):
         # For each test with subtests, whether all were skipped.
         self.are_subtests_skipped: dict[str, bool] = {}
 
-    def pytest_collection_modifyitems(self, items: list[Any]) -> None:
+    def pytest_collection_modifyitems(self, config: Any, items: list[Any]) -> None:
+        if any(getattr(config.option, it, False) for it in ("randomly_reorganize", "random_order_enabled")):
+            self.emit("shuffle")
         items[:] = [item for item in items if self.includes(item.nodeid)]
 
     def pytest_runtestloop(self, session: Any) -> bool | None:
@@ -272,6 +275,17 @@ def is_outermost() -> bool:
     return VARIABLE in os.environ and not (imports and imports.importing())
 
 
+def settings(folder: str) -> tuple[Any, set[str]]:
+    """The order of the tests unless it is the written one, and the chosen tests. order.rs writes them."""
+    with open(f"{folder}/settings", encoding="utf-8", newline="") as file:
+        _, seed, *chosen = file.read().split("\0")
+    if not seed:
+        return None, set(chosen)
+    if "ovid_order" not in sys.modules:
+        next(iter(watchers)).load("ovid_order", [folder])
+    return sys.modules["ovid_order"].Order(int(seed)), set(chosen)
+
+
 def announce() -> None:
     """Says that a runner has started, since importing the tests may end the process."""
     runs_tests = not {"-h", "--help", "-V", "--version", "--markers"} & set(sys.argv)
@@ -285,9 +299,17 @@ def pytest_load_initial_conftests() -> None:
     announce()
 
 
+def pytest_cmdline_main(config: Any) -> None:
+    if is_outermost() and (order := settings(os.environ[VARIABLE])[0]):
+        order.attach(config)
+
+
 def pytest_sessionstart(session: Any) -> None:
     if is_outermost():
         session.config.pluginmanager.register(PytestRun())
+
+
+vars(pytest_cmdline_main).update(pytest_impl={"tryfirst": True})
 
 
 def preceded(method: Callable[..., Any], listener: Callable[..., None]) -> Callable[..., Any]:

@@ -4,21 +4,57 @@
 
 // Tests may replace these in their modules.
 const { appendFileSync, readFileSync, realpathSync } = require("fs");
-const { relative } = require("path");
+const { dirname, relative } = require("path");
 const { stringify } = JSON;
+const now = process.hrtime.bigint;
 
 const OPTION = `--require=${__dirname}/preload.cjs`;
 const REPEATED = "It passed only when it was repeated.";
 const { argv, env, execArgv } = process;
+const FOLDER = process.cwd();
+let known;
+
+// order.rs writes these. A grade counts only what the runner itself reports.
+function settings() {
+  if (!known) {
+    const [kind, seed, ...tests] = textOf(`${__dirname}/settings`).split("\0");
+    known = { follows: kind !== "graded", seed: seed ? Number(seed) : undefined, chosen: kind === "plain" ? tests : [] };
+  }
+  return known;
+}
+
+function isChosen(name) {
+  const { chosen } = settings();
+  return chosen.length === 0 || chosen.some((it) => name === it || name.startsWith(`${it}[`));
+}
+
+// An item's place depends only on its name, so any of them keep their order without the others.
+function shuffled(items, nameOf) {
+  const { seed } = settings();
+  if (seed === undefined) return items;
+  const rank = (item) => require("crypto").createHash("sha256").update(`${seed} ${nameOf(item)}`).digest().readUInt32BE(0);
+  return items.map((item) => [rank(item), item]).sort((one, other) => one[0] - other[0]).map((pair) => pair[1]);
+}
+
+// For the runners that select by a pattern. `separator` follows the file in a test's name.
+function choice(separator) {
+  const escape = (text) => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+  const expression = new RegExp(`^(.*?\\.[cm]?[jt]sx?)${escape(separator)}(.*)`, "s");
+  const pairs = settings().chosen.map((name) => expression.exec(name));
+  if (pairs.length === 0 || pairs.includes(null)) return undefined;
+  const titles = pairs.map((it) => escape(it[2]).split(" > ").join(" (> )?"));
+  return { files: [...new Set(pairs.map((it) => escape(it[1])))], pattern: `^ ?(${titles.join("|")})(\\[.*)?$` };
+}
 
 function emit(event, fields) {
   const wellFormed = (_, value) => (typeof value === "string" ? Buffer.from(value).toString() : value);
-  appendFileSync(`${__dirname}/events.jsonl`, `${stringify({ event, ...fields }, wellFormed)}\n`);
+  appendFileSync(`${__dirname}/events.jsonl`, `${stringify({ event, ns: Number(now()), ...fields }, wellFormed)}\n`);
 }
 
-function result(name, outcome, message = "") {
+// The event "stop" stands in for a result that the runner reports later.
+function result(name, outcome, message = "", event = "result") {
   // oxlint-disable-next-line no-control-regex -- These are a terminal's colour codes.
-  emit("result", { name, outcome, message: message.replace(/\u001b\[[0-9;]*m/g, "").slice(0, 10000) });
+  emit(event, { name, outcome, message: message.replace(/\u001b\[[0-9;]*m/g, "").slice(0, 10000) });
 }
 
 function textOf(path) {
@@ -62,7 +98,7 @@ function restartWithReporter() {
   if (count("--test-reporter-destination") === 0) flags.push("--test-reporter-destination=stdout");
   flags.push(`--test-reporter=${__dirname}/node_reporter.cjs`, "--test-reporter-destination=stdout");
   delete env.OVID_REPORTER;
-  env.OVID_TEST_FILES = "1";
+  env.OVID_TEST_FILES = "reported";
   emit("launch");
   // With this flag, the tests that have passed in an earlier run would not run.
   const RERUN = "--test-rerun-failures";
@@ -75,6 +111,10 @@ function restartWithReporter() {
 
 // `node --test` takes a file that exits with 0 for a success, whichever of its tests have run.
 function watchTestFile() {
+  if (env.OVID_TEST_FILES === "reported" && settings().follows) {
+    require("./node_tests.cjs");
+    require("./node_waits.cjs");
+  }
   leave();
   const file = argv[1];
   let hasEnded = execArgv.includes("--test-force-exit");
@@ -99,6 +139,23 @@ function keepOptionInScripts() {
   };
 }
 
+function launchJest(program) {
+  const { follows, seed } = settings();
+  const has = (...flags) => argv.some((word) => flags.includes(word.split("=")[0]));
+  const flags = [`--reporters=${__dirname}/jest_reporter.cjs`, "--reporters=default"];
+  const [, major, minor] = (/"version": "(\d+)\.(\d+)/.exec(textOf(`${dirname(program)}/../package.json`)) || []).map(Number);
+  if (seed !== undefined && !has("--seed") && (major > 29 || (major === 29 && minor >= 5))) {
+    flags.push(...(has("--randomize") ? [] : ["--randomize"]), `--seed=${seed}`);
+  }
+  const chosen = choice(" > ");
+  if (chosen && !has("-t", "--testNamePattern", "--runTestsByPath", "--findRelatedTests")) {
+    argv.splice(2, 0, ...chosen.files);
+    flags.push(`--testNamePattern=${chosen.pattern}`);
+  }
+  launch(...flags);
+  if (follows) require("./node_waits.cjs");
+}
+
 function attach() {
   const [major, minor] = process.versions.node.split(".").map(Number);
   if (execArgv.includes("--test")) {
@@ -114,18 +171,19 @@ function attach() {
   }
   if (argv.some((word) => ["--version", "--help", "--listTests", "--showConfig", "--clearCache"].includes(word))) return;
   if (/\/jest(-cli)?\/bin\/jest\.js$/.test(program)) {
-    launch("--reporters=default", `--reporters=${__dirname}/jest_reporter.cjs`);
+    launchJest(program);
   } else if (program.endsWith("/vitest/vitest.mjs") && !["list", "bench", "init"].includes(argv[2])) {
     const reporters = ["default", "junit", `${__dirname}/vitest_reporter.mjs`].map((name) => `--reporter=${name}`);
     launchWithXml((path) => [...reporters, `--outputFile.junit=${path}`]);
   } else if (/\/mocha\/bin\/_?mocha(\.js)?$/.test(program)) {
     launch(`--reporter=${__dirname}/mocha_reporter.cjs`);
+    if (settings().follows) require("./node_waits.cjs");
   } else if (/\/(npm-cli|yarn|pnpm)\.c?js$/.test(program)) {
     keepOptionInScripts();
   }
 }
 
-module.exports = { REPEATED, emit, importsRunner, result };
+module.exports = { FOLDER, REPEATED, choice, emit, importsRunner, isChosen, result, settings, shuffled };
 
 if (env.OVID_TEST_FILES && env.NODE_TEST_CONTEXT) watchTestFile();
 else if (env.OVID_REPORTER) attach();

@@ -1,5 +1,5 @@
-# Reports each test of RSpec and minitest, which have no standard format. Every Ruby process of a suite runs this
-# file. It requires no library, since that would choose a version before Bundler does.
+# Arranges and reports the tests of RSpec and minitest, which have no standard format. Every Ruby process of a suite
+# runs this file. It requires no library, since that would choose a version before Bundler does.
 
 module OvidReporter
   VARIABLE = "OVID_REPORTER".freeze
@@ -8,6 +8,8 @@ module OvidReporter
   CLOCK = Process.method(:clock_gettime)
   # Of minitest, by name, until the test is reported.
   FIRST_FAILURES = {}
+  # order.rs writes these.
+  KIND, SEED, *CHOSEN = File.binread(File.join(__dir__, "settings")).force_encoding("UTF-8").split("\0", -1)
 
   class << self
     # Only the outermost runner reports, since a test may start another one.
@@ -27,6 +29,26 @@ module OvidReporter
       @reporter, @planned, @reported = reporter, planned, 0
       emit("begin")
       emit("plan", count: planned)
+    end
+
+    def outermost?
+      @process == Process.pid && !@reporter
+    end
+
+    # The number of the order, unless the tests run as the command has it.
+    def seed
+      SEED.to_i unless SEED.empty?
+    end
+
+    def chosen?(name)
+      KIND != "plain" || CHOSEN.empty? || CHOSEN.any? { |it| name == it || name.start_with?("#{it}[") }
+    end
+
+    # An example without a description gets one from its last expectation, which a failure may change.
+    def name_of(example)
+      return example.full_description unless example.metadata[:description_args].empty?
+
+      "#{example.example_group.metadata[:full_description]} (#{example.id})"
     end
 
     def running?(reporter)
@@ -66,6 +88,23 @@ module OvidReporter
     def autorun(*)
       OvidReporter.launch
       super
+    end
+
+    # Of several seeds, the last one counts.
+    def run(arguments = [])
+      OvidReporter.launch
+      return super unless OvidReporter.outermost?
+
+      OvidReporter.emit("shuffle")
+      Minitest::Runnable.runnables.each { |it| it.singleton_class.prepend(MinitestChoice) }
+      seed = OvidReporter.seed unless ENV.key?("SEED")
+      super(seed ? ["--seed", seed.to_s, *arguments] : arguments)
+    end
+  end
+
+  module MinitestChoice
+    def runnable_methods
+      super.select { |test| OvidReporter.chosen?("#{name}##{test}") }
     end
   end
 
@@ -107,6 +146,24 @@ module OvidReporter
     def invoke(*)
       OvidReporter.launch if (ARGV & %w[-v --version -h --help --init]).empty?
       super
+    end
+  end
+
+  # A seed makes the default order random. It changes neither a group's own `order`, nor that of a flag.
+  module RSpecOrder
+    def ordered_example_groups
+      if OvidReporter.outermost?
+        order = RSpec.configuration.ordering_registry.fetch(:global).class.name
+        OvidReporter.emit("shuffle") if order.end_with?("::Random")
+        RSpec.configuration.seed = OvidReporter.seed if OvidReporter.seed && order.end_with?("::Random", "::Identity")
+      end
+      super
+    end
+  end
+
+  module RSpecChoice
+    def prune(examples)
+      OvidReporter.outermost? ? super.select { |it| OvidReporter.chosen?(OvidReporter.name_of(it)) } : super
     end
   end
 
@@ -154,14 +211,10 @@ module OvidReporter
 
     private
 
-    # An example without a description gets one from its last expectation, which a failure may change.
     def ovid_result(example, outcome, message)
       return unless OvidReporter.running?(self)
 
-      name = example.full_description
-      if example.metadata[:description_args].empty?
-        name = "#{example.example_group.metadata[:full_description]} (#{example.id})"
-      end
+      name = OvidReporter.name_of(example)
       OvidReporter.emit("rename", name: @ovid_name) if name != @ovid_name
       OvidReporter.result(name, outcome, message)
     end
@@ -175,6 +228,8 @@ module OvidReporter
       when "RSpec::Core::Runner" then point.self.singleton_class.prepend(RSpecStart)
       when "Minitest::CompositeReporter" then point.self.prepend(MinitestEvents)
       when "Minitest::Test" then point.self.prepend(MinitestTries)
+      when "RSpec::Core::World" then point.self.prepend(RSpecOrder)
+      when "RSpec::Core::FilterManager" then point.self.prepend(RSpecChoice)
       when "RSpec::Core::Example" then point.self.prepend(RSpecTries)
       when "RSpec::Core::Reporter" then point.self.prepend(RSpecEvents)
       end

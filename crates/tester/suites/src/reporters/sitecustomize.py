@@ -20,6 +20,11 @@ class Watcher:
             sys.modules["ovid_reporter"].attach(name, Watcher)
         return None
 
+    @staticmethod
+    def load(name: str, path: list[str]) -> None:
+        """For the reporter, which cannot import this file."""
+        load(name, path)
+
 
 def load(name: str, path: list[str]) -> None:
     spec = PathFinder.find_spec(name, path)

@@ -1,10 +1,32 @@
-// Reports the tests of Vitest that have needed another try. Its XML has only the last one.
+// Arranges the tests of Vitest, and reports those that have needed another try. Its XML has only the last one.
 import { createRequire } from "node:module";
 import { relative } from "node:path";
+import { fileURLToPath } from "node:url";
+
+const { REPEATED, choice, emit, result, settings } = createRequire(import.meta.url)("./preload.cjs");
+const SETUP = fileURLToPath(new URL("vitest_setup.mjs", import.meta.url));
+
+function arrange(config, { seed }) {
+  const chosen = choice(".");
+  if (chosen) config.testNamePattern = new RegExp(chosen.pattern);
+  if (config.sequence?.shuffle) emit("shuffle");
+  const hasSeed = process.argv.some((word) => word.startsWith("--sequence.seed"));
+  if (seed !== undefined && !hasSeed) config.sequence = { ...config.sequence, shuffle: true, seed };
+}
+
+// A reporter hears of a test too late if the test blocks its worker.
+function follow({ config, vite, server }) {
+  if (config.browser?.enabled || !Array.isArray(config.setupFiles)) return;
+  config.setupFiles = [...config.setupFiles, SETUP];
+  (vite ?? server)?.config.server.fs.allow.push(SETUP);
+}
 
 export default class {
   onInit(vitest) {
     this.vitest = vitest;
+    const projects = vitest.projects ?? [];
+    for (const config of new Set([vitest.config, ...projects.map((it) => it.config)])) arrange(config, settings());
+    if (settings().follows) projects.forEach(follow);
   }
 
   // Version 4 has only this method, and versions before 3 only the next.
@@ -13,7 +35,6 @@ export default class {
   }
 
   onFinished() {
-    const { REPEATED, result } = createRequire(import.meta.url)("./preload.cjs");
     const visit = (task, name) => {
       for (const child of task.tasks ?? []) visit(child, `${name}${task.filepath ? "." : " > "}${child.name}`);
       if (task.result?.state === "pass" && task.result.retryCount > 0) {

@@ -313,7 +313,7 @@ impl<'a> Tester<'a> {
     pub(super) async fn launch(
         &self,
         host: u32,
-        command: &'a Command,
+        command: &Command,
         part: Option<&Part>,
         turn: Turn,
     ) -> anyhow::Result<Launched> {
@@ -330,12 +330,13 @@ impl<'a> Tester<'a> {
         self.wait(FOREVER, |cluster| !cluster.is_running(host) || cluster.is_healed() || !has_faults).await;
         let expiry = self.await_end(host, part, began).await?;
         let overdue = expiry.map(|expiry| self.describe_expiry(expiry));
+        let mut stacks = Vec::new();
         if self.cluster().is_running(host) {
             let fails_run = match part {
                 Some(_) => self.log().running_part.is_some(),
                 None => turn != Turn::Check || timeout >= self.system.progress_timeout,
             };
-            self.note_hang(host, command, fails_run)?;
+            stacks = self.note_hang(host, command, fails_run)?;
         }
 
         let mut cluster = self.cluster();
@@ -375,7 +376,8 @@ impl<'a> Tester<'a> {
             _ => Sign::At(host, cluster.engine.now(), "the end of the command on"),
         };
         let code = exit.flatten().and_then(|status| status.code());
-        let ending = Ending { code, how, output, last_line: last_line.unwrap_or_default().to_owned() };
+        let ending =
+            Ending { code, how, output, last_line: last_line.unwrap_or_default().to_owned(), stacks };
         Ok(Launched { ending, is_killed, has_lost_service: service_exit.is_some(), sign, expiry })
     }
 }

@@ -30,7 +30,7 @@ impl Tester<'_> {
         phase: Option<Phase>,
         turn: Turn,
     ) -> anyhow::Result<Option<Refutation>> {
-        let suite = self.system.test.suite.as_ref().expect("the test has a suite");
+        let suite = self.suite().expect("the test has a suite");
         let counts = phase != Some(Phase::During);
         let withheld = self.cluster().withheld();
         let (mut outside_tests, mut first_sign, mut endless) = (None, None, None);
@@ -90,7 +90,7 @@ impl Tester<'_> {
     /// Takes the results of a suite that another failure has ended.
     pub(super) fn abort_suite(&self, why: &str) -> io::Result<()> {
         let Some((host, place, began)) = self.log().running_part.take() else { return Ok(()) };
-        let suite = self.system.test.suite.as_ref().expect("it was running");
+        let suite = self.suite().expect("it was running");
         let how = "no end before the run failed".to_owned();
         let ending = Ending { how, output: quotation(why), ..Ending::default() };
         let part = &suite.parts()[place];

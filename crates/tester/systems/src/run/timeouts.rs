@@ -19,7 +19,7 @@ impl Tester<'_> {
         part: Option<&Part>,
         began: Time,
     ) -> anyhow::Result<Option<Expiry>> {
-        let watched = self.system.test.suite.as_ref().zip(part);
+        let watched = self.suite().zip(part);
         let Some((suite, part)) = watched.filter(|(suite, part)| part.has_watchdog(suite)) else {
             self.wait(self.now() + self.system.test.timeout, |cluster| !cluster.is_running(host)).await;
             return Ok(None);
@@ -61,22 +61,27 @@ impl Tester<'_> {
     }
 
     /// Keeps the stacks of the latest command that has not ended in time. Call this before it is killed. If
-    /// the hang `fails_run`, this is also the moment for `--stop-at end`.
-    pub(super) fn note_hang(&self, host: u32, command: &Command, fails_run: bool) -> anyhow::Result<()> {
+    /// the hang `fails_run`, this is also the moment for `--stop-at end`. Returns the functions on each stack.
+    pub(super) fn note_hang(
+        &self,
+        host: u32,
+        command: &Command,
+        fails_run: bool,
+    ) -> anyhow::Result<Vec<Vec<String>>> {
         // Inside a service, they are among those of the service.
         let number = command.service.filter(|&id| self.cluster().is_running(id)).unwrap_or(host);
         let named = NamedHost { number, name: self.system.name(number), is_server: hosts::is_server(number) };
         let engine = self.cluster().engine.clone();
         engine.leave()?;
-        let lines =
+        let (lines, stacks) =
             engine.call(number, move |engine| engine.describe_stacks(named.clone(), ovid_suites::FOLDER));
         self.log().hang = (!lines.is_empty()).then(|| {
             format!("When the command's time was up, its threads were here:\n  {}", lines.join("\n  "))
         });
-        match self.visit.clone().filter(|_| fails_run) {
-            Some(visit) => engine.try_call((), move |engine| visit.look_if_at_end(engine)),
-            None => Ok(()),
+        if let Some(visit) = self.visit.clone().filter(|_| fails_run) {
+            engine.try_call((), move |engine| visit.look_if_at_end(engine))?;
         }
+        Ok(stacks)
     }
 
     fn timeouts(&self) -> Timeouts {

@@ -110,6 +110,8 @@ fn of_node(dump: &str, mut threads: Vec<Backtrace>) -> Vec<Backtrace> {
     }
     let frames = dump.lines().filter_map(|line| {
         let (_, call) = line.trim().split_once(": ").filter(|it| it.0.parse::<u32>().is_ok())?;
+        // Native frames begin with their address.
+        let call = Some(call).filter(|it| !it.starts_with("0x"))?;
         let (function, place) = call.trim_end_matches(')').split_once(" (").unwrap_or(("<anonymous>", call));
         Some(Frame::new(function, place, !place.starts_with("node:")))
     });

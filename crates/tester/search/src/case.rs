@@ -65,6 +65,8 @@ pub struct Choices {
 pub struct Selection {
     pub requests: Option<Numbers>,
     pub faults: Option<Numbers>,
+    /// Unless it is empty, a plain suite runs only these tests.
+    pub tests: Vec<String>,
 }
 
 /// A set of numbers, written as `3,7-9` or `none`. The ranges are sorted and disjoint.

@@ -47,7 +47,9 @@ impl Suite {
         suite.shuffle = shuffle.map(|number| number % SEEDS);
         let mut parts = suite.parts.take().expect("a suite is built before it runs");
         if let Some(seed) = suite.shuffle {
-            Rng::new(seed).shuffle(&mut parts);
+            // A part's place depends only on its name, since `--test` prepares fewer of them.
+            let add = |hash: u64, byte| Rng::new(hash ^ u64::from(byte)).number();
+            parts.sort_by_cached_key(|part| part.prefix.bytes().fold(Rng::new(seed).number(), add));
         }
         if !tests.is_empty() {
             suite.chosen = tests.to_vec();
@@ -137,7 +139,9 @@ impl Slot {
     fn flags(&self, shuffle: Option<u64>, tests: &[String]) -> String {
         match self {
             Self::Shuffle(text) => shuffle.map(|it| text.replace(SEED, &it.to_string())).unwrap_or_default(),
-            _ if tests.is_empty() => String::new(),
+            _ if tests.is_empty() || tests.iter().map(String::len).sum::<usize>() > NAMES_BYTES_MAX => {
+                String::new()
+            }
             Self::GoTests => runner::go_filter(tests),
             Self::LibtestTests { is_exact } => {
                 let words = (!is_exact).then(|| "--exact".to_owned()).into_iter();
@@ -214,6 +218,8 @@ fn marker(place: usize) -> String {
     format!("\0{place}\0")
 }
 
+/// A whole command is one argument of a shell, which Linux limits to 128 KiB. With more names, all tests run.
+const NAMES_BYTES_MAX: usize = 48 << 10;
 const SEED: &str = "%seed";
 /// Jest takes only seeds of 32 bits, with a sign.
 const SEEDS: u64 = 1 << 31;

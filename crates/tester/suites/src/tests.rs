@@ -183,6 +183,46 @@ fn a_name_stands_for_all_its_parameters() {
 }
 
 #[test]
+fn only_a_plain_suite_gets_another_order() {
+    let line = |suite: &Suite, tests: &[String]| {
+        suite.arranged(Some(7), tests).map(|it| it.parts()[0].command().text.clone()).unwrap_or_default()
+    };
+    let chosen = ["TestA".to_owned()];
+    let go = "true && go test";
+    assert!(line(&bare(go), &chosen).ends_with("go test -v -count=1 -test.run '^(TestA)$' -test.shuffle=7"));
+    assert!(line(&bare("true && go test -shuffle=3"), &[]).ends_with("-count=1"));
+    assert!(line(&bare("ctest"), &[]).contains(" --schedule-random"));
+    assert!(line(&bare("mvn test"), &[]).ends_with("-Dsurefire.runOrder.random.seed=7"));
+    assert!(!bare("mvn test").parts()[0].command().text.contains("andom"));
+    for settings in [Suite::default(), Suite { is_bare: true, is_graded: true, ..Suite::default() }] {
+        assert_eq!(line(&prepared(go, settings), &chosen), "");
+    }
+}
+
+#[test]
+fn a_test_of_ctest_that_hangs_is_named() {
+    let output = "    Start 1: a\n1/2 Test #1: a ....   Passed    0.00 sec\n    Start 2: b\n";
+    let mut progress = Progress::default();
+    run(&bare("ctest"), &mut progress, output, 1);
+    assert!(progress.failure().unwrap().text.starts_with("The test b has failed."));
+}
+
+#[test]
+fn a_test_of_java_that_hangs_is_named_by_its_stack_but_a_fixture_is_not() {
+    let failure = |caller: &str| {
+        let calls = ["shop.Cart.lock", "shop.CartTest.adds", "java.lang.reflect.Method.invoke"];
+        let invoker = "org.junit.runners.model.FrameworkMethod$1.runReflectiveCall";
+        let stack = calls.into_iter().chain([invoker, caller]).map(str::to_owned).collect();
+        let (suite, ending) = (bare("mvn test"), Ending { stacks: vec![stack], ..Ending::default() });
+        let (reading, _) = suite.parts()[0].read(&suite, &Printed(""), &ending).unwrap();
+        failed_tests(&reading.tests).next().map(|test| test.name.clone())
+    };
+    let statement = |name| format!("org.junit.internal.runners.statements.{name}.evaluate");
+    assert_eq!(failure(&statement("InvokeMethod")).as_deref(), Some("shop.CartTest.adds"));
+    assert_eq!(failure(&statement("RunBefores")), None);
+}
+
+#[test]
 fn a_variable_of_the_line_keeps_the_reporter() {
     for (line, expected) in [
         ("RUBYOPT=-w rspec", "RUBYOPT=-r/tmp/.ovid-suite/reporter.rb\\ -w rspec"),

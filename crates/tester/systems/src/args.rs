@@ -304,7 +304,11 @@ impl SystemArgs {
             store: self.store.clone(),
             jobs: self.jobs,
             time_limit_s: self.time_limit.unwrap_or(system.time_limit_s),
-            selection: Selection { requests: self.only_requests.clone(), faults: self.only_faults.clone() },
+            selection: Selection {
+                requests: self.only_requests.clone(),
+                faults: self.only_faults.clone(),
+                tests: Vec::new(),
+            },
             holds: self.holds,
             hold_point: self.hold_point,
             machine: self.machine.unwrap_or_default(),

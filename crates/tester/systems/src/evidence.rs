@@ -76,6 +76,12 @@ pub(crate) struct Evidence {
     /// Whether the suite may have more tests than it has reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_lack_tests: bool,
+    /// Whether a runner has said that it shuffles its tests. Only in the written order is that its own choice.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_shuffled: bool,
+    /// Whether a test has run that was not chosen.
+    #[serde(skip)]
+    pub(crate) has_run_others: bool,
     /// The number of tests that a runner has announced, but not begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) not_run: Option<NonZeroUsize>,
@@ -282,6 +288,7 @@ impl Evidence {
         self.suspects_addresses &= !log.suite.has_results();
         self.notes.extend(log.suite.notes.iter().cloned());
         self.may_lack_tests = log.suite.may_lack_tests;
+        (self.is_shuffled, self.has_run_others) = (log.suite.is_shuffled, log.suite.has_run_others);
         self.not_run = NonZeroUsize::new(log.suite.not_run);
         let (tests, gap) = std::mem::take(&mut log.suite).finish(suite);
         self.tests = tests;

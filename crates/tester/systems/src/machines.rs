@@ -3,6 +3,7 @@
 
 use jiff::tz::TimeZone;
 use ovid_search::{Case, Machine, Scope, Source};
+use ovid_suites::Suite;
 
 use crate::file::System;
 use crate::paces;
@@ -12,11 +13,12 @@ pub(crate) fn of(system: &System, case: &Case) -> Machine {
     let scope = scope(system);
     // The servers' start may be shared, and a machine cannot change under them.
     let seed = paces::start_of(system, case.seed).unwrap_or(case.seed);
+    let has_order = system.test.suite.as_ref().is_some_and(Suite::is_plain);
     let is_drawn = |source: Source| {
         system.machines.varied.contains(&source)
             || source.is_in(scope) && !(source == Source::Time && system.has_date)
     };
-    let drawn = Source::all().filter(|&source| is_drawn(source));
+    let drawn = Source::all().filter(|&source| is_drawn(source) && (source != Source::Order || has_order));
     let drawn = drawn.fold(Machine::first(), |all, source| all.with(source, source.draw(seed, scope)));
     case.machine.or(system.machines.fixed).or(drawn)
 }

@@ -27,7 +27,8 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
     let attempt = Attempt::of(case);
     words.push(attempt.as_ref().map_or_else(|| format!("--seed {}", case.seed), |it| it.flags()));
     words.extend((!args.omit.is_empty()).then(|| format!("--omit {}", quoted(&args.omit.join(",")))));
-    words.extend(args.tests.iter().map(|name| format!("--test {}", quoted(name))));
+    let tests = if case.selection.tests.is_empty() { &args.tests } else { &case.selection.tests };
+    words.extend(tests.iter().map(|name| format!("--test {}", quoted(name))));
     words.extend(variation(system, case).map(|(flag, value)| format!("{flag} {value}")));
     if args.date.is_some() || system.inherits && !system.has_date {
         words.push(format!("--date {}", date::format(system.layout.epoch_ns)));

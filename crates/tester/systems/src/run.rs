@@ -24,7 +24,8 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_cluster::Context;
-use ovid_search::{Choices, Machine, Report, Subject, Trial, Visit};
+use ovid_search::{Choices, Machine, Report, Source, Subject, Trial, Visit};
+use ovid_suites::Suite;
 
 pub(crate) use self::commands::COMMANDS;
 pub(crate) use self::verdict::review;
@@ -48,6 +49,8 @@ struct Tester<'a> {
     visit: Option<Arc<Visit>>,
     watchers: Rc<RefCell<Watchers>>,
     log: Rc<RefCell<TestLog>>,
+    /// The system's suite, if this run has another order or choice of its tests.
+    arranged: Option<Rc<Suite>>,
 }
 
 impl Subject for &System {
@@ -80,7 +83,15 @@ impl<'a> Tester<'a> {
         context.cluster().watch(watchers.clone());
         let (seed, time_limit) = (trial.case.seed, Duration::from_secs(trial.case.time_limit_s));
         let (machine, visit) = (machines::of(system, &trial.case), trial.visit.cloned());
-        Self { context, system, seed, machine, time_limit, visit, watchers, log: Rc::default() }
+        let shuffle = Some(machine.value(Source::Order)).filter(|&order| order != 0);
+        let arranged =
+            system.test.suite.as_ref().and_then(|it| it.arranged(shuffle, &trial.case.selection.tests));
+        let (log, arranged) = (Rc::default(), arranged.map(Rc::new));
+        Self { context, system, seed, machine, time_limit, visit, watchers, log, arranged }
+    }
+
+    fn suite(&self) -> Option<&Suite> {
+        self.arranged.as_deref().or(self.system.test.suite.as_ref())
     }
 
     /// A task must not hold the result while it waits, or while it changes the cluster.

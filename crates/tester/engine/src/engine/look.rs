@@ -113,7 +113,9 @@ impl Engine {
                 frame.details.clear();
             }
         }
-        stacks.retain(|it| only.is_some() || !it.is_idle_node());
+        if only.is_none() {
+            stacks.retain_mut(Stacks::keep_javascript);
+        }
         lines.extend(listing::of_one_host(&Look { hosts: vec![host], ..Look::default() }, stacks));
         lines
     }

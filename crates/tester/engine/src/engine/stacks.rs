@@ -19,13 +19,15 @@ pub(super) struct Stacks {
 }
 
 impl Stacks {
-    /// Whether it is Node.js in its event loop, where all stacks look the same.
-    pub(super) fn is_idle_node(&self) -> bool {
-        let frames = || self.process.threads.iter().take(1).flat_map(|it| &it.frames);
-        self.process.runtime == Runtime::Node
-            && !self.lacks_dump
-            && frames().any(|it| it.function == "uv__io_poll" || it.function.starts_with("epoll_"))
-            && !frames().any(|it| it.is_own)
+    /// Removes the native frames below those of JavaScript. Returns `false` for Node.js in its event loop, where
+    /// all stacks look the same.
+    pub(super) fn keep_javascript(&mut self) -> bool {
+        let is_node = self.process.runtime == Runtime::Node && !self.lacks_dump;
+        let Some(main) = self.process.threads.first_mut().filter(|_| is_node) else { return true };
+        if main.frames.iter().any(|it| it.is_own) {
+            main.frames.retain(|it| it.is_own);
+        }
+        !main.frames.iter().any(|it| it.function == "uv__io_poll" || it.function.starts_with("epoll_"))
     }
 }
 

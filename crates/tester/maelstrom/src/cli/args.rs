@@ -251,6 +251,7 @@ impl TestArgs {
             selection: Selection {
                 requests: stepping.only_requests.clone(),
                 faults: stepping.only_faults.clone(),
+                tests: Vec::new(),
             },
             holds: stepping.holds,
             hold_point: stepping.hold_point,

@@ -107,7 +107,7 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
         time_limit_s: if is_faithful { whole_s.min(saved_s + turn) } else { whole_s },
         selection: Selection {
             requests: saved.selection.requests.clone().filter(|_| is_faithful),
-            faults: None,
+            ..Selection::default()
         },
         holds: saved.holds.filter(|&count| count == 0 && failure.hold.is_none()).or(base.holds),
         machine: base.machine.or(saved.machine),

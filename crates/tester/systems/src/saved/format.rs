@@ -106,6 +106,7 @@ pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failur
         selection: Selection {
             requests: optional(&run, "only-requests")?,
             faults: optional(&run, "only-faults")?,
+            tests: Vec::new(),
         },
         holds: optional(&run, "holds")?,
         hold_point: optional(&run, "hold-point")?,

@@ -1,6 +1,5 @@
 """`ovid test -- COMMAND` varies the order of tests, finds the test that another depends on, and names one that hangs."""
 
-import json
 import shlex
 
 from tester.test_suites import UNITTEST, WithSuite, verdicts
@@ -13,7 +12,7 @@ func TestColour(t *testing.T) {}
 func TestSwitch(t *testing.T) { isOn = true }
 func TestHeight(t *testing.T) {}
 """
-SHOP = """import random, unittest
+SHOP = """import unittest
 seen = []
 class Stock(unittest.TestCase):
     @classmethod
@@ -26,11 +25,6 @@ class Stock(unittest.TestCase):
 class Steps(unittest.TestCase):
     def test_1_first(self): seen.append(1)
     def test_2_second(self): assert 1 in seen
-"""
-COIN = """import random, unittest
-class Coin(unittest.TestCase):
-    def test_a(self): random.random()
-    def test_b(self): assert random.random() < 0.5
 """
 MARKED = """import pytest
 def test_a(): pass
@@ -48,7 +42,8 @@ describe("door", () => {
   it("knocks", () => process.env.WAITS && new Promise(() => require("net").createServer().listen(7070, "127.0.0.1")));
 });
 """
-RUST = "#[test] fn a() {}\n#[test] fn b() {}\n#[test] fn c() {}\n#[test] fn d() {}\n"
+# It shuffles the tests so that `test_sells` comes before `test_buys`.
+SEED = 2
 
 
 class Order(WithSuite):
@@ -56,3 +51,54 @@ class Order(WithSuite):
         """The tests of one run, as they have ended."""
         report = self.search("--holds", 0, "--machine", f"plain,order={order}", *words, status=0, seeds=1)
         return [test["name"] for test in report["seeds"][0]["tests"]]
+
+    def test_a_victim_is_listed_apart_unless_the_command_shuffles(self):
+        self.require("go")
+        self.put("go.mod", "module lamp\ngo 1.18\n")
+        self.put("lamp_test.go", LAMP)
+        sentence = "TestStartsDark fails after TestSwitch, and passes alone"
+        report = self.search("--", "go", "test", status=0, seeds=10)
+        self.assertRegex(self.text, f"only in another order.*\n.*TestStartsDark\n +{sentence}")
+        (test,) = (it for it in report["tests"] if it["failures"])
+        for command, status in (test["least"], 1), (test["order"]["passing"], 0):
+            self.search(*shlex.split(command)[2:], status=status, seeds=None)
+            self.assertNotIn("NOT ", self.text)
+        self.search("--", "go", "test", "-shuffle=on", status=1, seeds=4)
+        self.assertIn(f"Cause: {sentence}", self.text)
+
+    def test_a_test_that_needs_another_is_found_while_classes_and_numbered_steps_stay_intact(self):
+        self.put("test_shop.py", SHOP)
+        report = self.search("--seed", SEED, "--", *UNITTEST, status=0)
+        sentence = "test_shop.Stock.test_sells fails alone, and passes after test_shop.Stock.test_buys"
+        self.assertEqual([it["order"]["sentence"] for it in report["tests"] if it["failures"]], [sentence])
+
+    def test_a_system_file_keeps_the_written_order(self):
+        self.put("test_shop.py", SHOP)
+        self.put("system.toml", f"test.suite = '{shlex.join(UNITTEST)}'")
+        report = self.search("--seed", SEED, status=0)
+        self.assertEqual([it["failures"] for it in report["tests"]], [0] * 5)
+
+    def test_pytest_keeps_the_order_of_marked_tests(self):
+        self.require("pytest-3")
+        self.put("test_a.py", MARKED)
+        names = "".join(name[-1] for name in self.order_of(2, "--", "pytest-3"))
+        self.assertIn("zyx", names)
+        self.assertEqual(sorted(names.replace("zyx", "")), list("abc"))
+        self.assertNotEqual(names, "abczyx")
+
+    def test_node_runs_the_chosen_tests_in_another_order(self):
+        self.require("node")
+        self.put("a.test.js", NODE + 'it("fails", () => process.exit(1));')
+        chosen = [word for name in "abc" for word in ("--test", f"a.test.js > door > {name}")]
+        names = [name[-1] for name in self.order_of(2, *chosen, "--", "node", "--test")]
+        self.assertEqual(sorted(names), list("abc"))
+        self.assertNotEqual(names, list("abc"))
+
+    def test_a_hung_test_of_node_is_named_with_its_listener(self):
+        self.require("node")
+        self.put("a.test.js", NODE)
+        found = verdicts(self.search("--holds", 0, "--", "env", "WAITS=1", "node", "--test", status=1, seeds=1))
+        expected = {"a": "passed", "b": "passed", "c": "passed", "knocks": "failed"}
+        self.assertEqual(found, {f"a.test.js > door > {name}": it for name, it in expected.items()})
+        self.assertIn("waits for a server that listens on port 7070, from a.test.js:4", self.text)
+        self.assertNotIn("<anonymous>", self.text)

@@ -42,6 +42,17 @@ pub struct Rank {
     pub needs: String,
     /// The command of a failing run with no other deviation.
     pub least: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<OrderDependence>,
+}
+
+/// How a test's result depends on the tests before it.
+#[derive(Serialize, Deserialize)]
+pub struct OrderDependence {
+    /// Such as "A fails after B, and passes alone".
+    pub sentence: String,
+    /// The command of the nearest run that passes.
+    pub passing: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -166,8 +177,15 @@ impl<'a> Total<'a> {
 
     fn rows(&self) -> Vec<String> {
         let replay = self.rank.and_then(|it| it.least.as_deref()).or(self.replay).map(str::to_owned);
-        let details =
-            [self.need(), replay].into_iter().flatten().map(|it| format!("      {}", it.replace('\n', " ")));
+        let details = match self.rank.and_then(|it| it.order.as_ref()) {
+            Some(OrderDependence { sentence, passing }) => [
+                Some(sentence.clone()),
+                replay.map(|it| format!("fails:  {it}")),
+                passing.as_ref().map(|it| format!("passes: {it}")),
+            ],
+            None => [self.need(), replay, None],
+        };
+        let details = details.into_iter().flatten().map(|it| format!("      {}", it.replace('\n', " ")));
         [format!("  {:20}  {}", self.rate(), self.name.replace('\n', " "))]
             .into_iter()
             .chain(details)

@@ -77,7 +77,7 @@ pub(crate) struct Evidence {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_lack_tests: bool,
     /// Whether a runner has said that it shuffles its tests. Only in the written order is that its own choice.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip)]
     pub(crate) is_shuffled: bool,
     /// Whether a test has run that was not chosen.
     #[serde(skip)]

@@ -4,8 +4,9 @@
 //! excuse the test is therefore blamed only after a further run has confirmed it.
 
 use ovid_search::{Answer, Case, Cause, Machine, Source};
-use ovid_suites::totals::{Likelihood, Rank};
+use ovid_suites::totals::{Likelihood, OrderDependence, Rank};
 
+use super::polluters::{self, Dependence};
 use super::trials::Trials;
 use super::{Ranked, Tally};
 use crate::machines;
@@ -21,6 +22,8 @@ pub(super) struct Need {
     pub(super) evidence: Vec<String>,
     pub(super) failing: Case,
     pub(super) passing: Option<Case>,
+    /// Set if other tests decide.
+    pub(super) dependence: Option<Box<Dependence>>,
 }
 
 /// The experiments on one test.
@@ -41,14 +44,22 @@ pub(super) enum Stop {
 impl Need {
     pub(super) fn ranked(self, trials: &Trials<'_>) -> Ranked {
         let replay = |case: &Case| trials.earlier(case).map(|trial| trial.replay.clone());
-        let cause = Cause {
+        let mut cause = Cause {
             conditions: self.evidence,
             passing: self.passing.as_ref().and_then(replay),
             runs: trials.count(),
             ..Cause::new(format!("to fail, {} needs {}", self.test, self.what))
         };
         let (likelihood, degree, needs) = (self.likelihood, self.degree, self.what);
-        let rank = Rank { likelihood, degree, needs, least: replay(&self.failing) };
+        let mut rank = Rank { likelihood, degree, needs, least: replay(&self.failing), order: None };
+        if let Some(Dependence { sentence, failing, .. }) = self.dependence.map(|it| *it) {
+            rank.least = replay(&failing);
+            rank.order = Some(OrderDependence { sentence: sentence.clone(), passing: cause.passing.clone() });
+            cause.sentence = sentence;
+            cause
+                .conditions
+                .extend(rank.least.iter().map(|it| format!("The smallest run that fails:\n    {it}")));
+        }
         Ranked { rank, cause, cases: Some((self.failing, self.passing)) }
     }
 
@@ -102,14 +113,16 @@ impl<'a, 'b> Inquiry<'a, 'b> {
             None => None,
         };
         let (test, what, failing) = (self.test.to_owned(), what.into(), failing.clone());
-        Ok(Need { test, likelihood, degree, what, evidence: Vec::new(), failing, passing })
+        Ok(Need { test, likelihood, degree, what, evidence: Vec::new(), failing, passing, dependence: None })
     }
 
     fn reduce(&mut self, seed: u64, machine: Machine) -> Result<Need, Stop> {
         let whole = Case { machine, ..self.trials.session.case(seed) };
         let unheld = Case { holds: Some(0), ..whole.clone() };
         let plain = Case { machine: self.base, ..unheld.clone() };
-        if self.fails(&plain)? {
+        if let Some(need) = self.of_own_shuffle(&plain)? {
+            return Ok(need);
+        } else if self.fails(&plain)? {
             return self.of_plain_machine(&plain);
         } else if !self.fails(&unheld)? {
             return self.of_holds(whole);
@@ -244,13 +257,52 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         }
     }
 
-    fn of_order(&mut self, case: &Case) -> Result<Need, Stop> {
-        let without = Some(self.without(Source::Order, case));
-        if self.fails(&Case { seed: case.seed.wrapping_add(1), ..case.clone() })? {
-            self.conclude((Likelihood::OtherOrder, 0), "another order of the tests", case, without)
-        } else {
-            self.conclude((Likelihood::Common, 0), CHANCE, case, without)
+    /// Any change gives a command that shuffles by itself another order, so this comes before the other sources.
+    fn of_own_shuffle(&mut self, plain: &Case) -> Result<Option<Need>, Stop> {
+        if !self.shuffles(plain)? {
+            return Ok(None);
         }
+        let found = polluters::find(self.trials, self.test, plain, None).map_err(Stop::Error)?;
+        let Some(dependence) = found else { return Ok(None) };
+        // A saved failure runs the whole suite.
+        let order = dependence.failing.machine.value(Source::Order);
+        for whole in (0..WHOLE_ORDERS_MAX).map(|step| with(plain, Source::Order, order.wrapping_add(step))) {
+            if self.fails(&whole)? {
+                return self.of_dependence(Likelihood::Common, &whole, dependence).map(Some);
+            }
+        }
+        self.of_dependence(Likelihood::Common, &dependence.failing.clone(), dependence).map(Some)
+    }
+
+    fn of_order(&mut self, case: &Case) -> Result<Need, Stop> {
+        let written = self.without(Source::Order, case);
+        if self.shuffles(&written)?
+            || !self.fails(&Case { seed: case.seed.wrapping_add(1), ..case.clone() })?
+        {
+            return self.conclude((Likelihood::Common, 0), CHANCE, case, Some(written));
+        }
+        match polluters::find(self.trials, self.test, case, Some(&written)).map_err(Stop::Error)? {
+            Some(dependence) => self.of_dependence(Likelihood::OtherOrder, case, dependence),
+            None => {
+                self.conclude((Likelihood::OtherOrder, 0), "another order of the tests", case, Some(written))
+            }
+        }
+    }
+
+    fn of_dependence(
+        &mut self,
+        likelihood: Likelihood,
+        case: &Case,
+        dependence: Dependence,
+    ) -> Result<Need, Stop> {
+        let need =
+            self.conclude((likelihood, 0), &dependence.need, case, Some(dependence.passing.clone()))?;
+        Ok(Need { dependence: Some(Box::new(dependence)), ..need })
+    }
+
+    fn shuffles(&mut self, case: &Case) -> Result<bool, Stop> {
+        self.answer(case)?;
+        Ok(self.trials.earlier(case).is_some_and(|trial| trial.is_shuffled))
     }
 
     fn of_speed(&mut self, case: &Case) -> Result<Need, Stop> {
@@ -300,6 +352,7 @@ pub(super) const ORDINARY_SLOWNESS_MAX: u64 = 10;
 /// Fewer can agree by chance.
 const SEEDS_MIN: usize = 3;
 const INSTANT: &str = "a machine whose work takes no time";
+const WHOLE_ORDERS_MAX: u64 = 4;
 const CHANCE: &str = "certain random numbers or turns of its threads";
 const ACCIDENTS: [Source; 5] =
     [Source::Listings, Source::Addresses, Source::Listeners, Source::Ports, Source::Time];

@@ -15,6 +15,10 @@ pub(super) struct Trials<'a> {
     pub(super) session: &'a Session<'a>,
     args: &'a SystemArgs,
     experiments: Experiments<'a, &'a System>,
+    /// Those that only explain a verdict. They must not use up the budget of the others.
+    aside: Experiments<'a, &'a System>,
+    /// The names of all tests, which the trials share.
+    names: SortedMap<String, Rc<str>>,
     /// By the command of the case.
     made: SortedMap<String, Rc<Trial>>,
     /// For the least holds.
@@ -25,14 +29,19 @@ pub(super) struct Trials<'a> {
 pub(super) struct Trial {
     pub(super) replay: String,
     failed: Vec<TestResult>,
-    /// The hashes of their names, in order.
-    passed: Vec<u64>,
+    /// The tests that have passed or failed, in the order of their ends.
+    pub(super) ended: Vec<Rc<str>>,
+    /// Whether the runner has shuffled them.
+    pub(super) is_shuffled: bool,
+    /// Whether the runner could not leave out the tests that the case has left out.
+    has_others: bool,
 }
 
 impl<'a> Trials<'a> {
     pub(super) fn new(args: &'a SystemArgs, session: &'a Session<'a>, runs_max: u32) -> Self {
-        let (experiments, searches_left) = (session.experiments_for_verdict(runs_max), runs_max / 10);
-        Self { session, args, experiments, made: SortedMap::new(), searches_left }
+        let [experiments, aside] = [runs_max; 2].map(|runs| session.experiments_for_verdict(runs));
+        let (names, made, searches_left) = (SortedMap::new(), SortedMap::new(), runs_max / 10);
+        Self { session, args, experiments, aside, names, made, searches_left }
     }
 
     /// `None` if the budget is spent.
@@ -40,14 +49,35 @@ impl<'a> Trials<'a> {
         if let Some(trial) = self.earlier(case) {
             return Ok(Some(trial));
         }
-        let Some(run) = self.experiments.run(case)?.map(|it| it.run) else { return Ok(None) };
-        let passed = run.evidence.tests.iter().filter(|it| it.outcome == Outcome::Passed);
-        let mut passed: Vec<_> = passed.map(|it| ovid_engine::hash(&it.name)).collect();
-        passed.sort_unstable();
-        let replay = replay::of(self.args, self.session.subject, &run);
-        let trial = Rc::new(Trial { replay, failed: run.evidence.failed_tests().cloned().collect(), passed });
+        Ok(self.experiments.run(case)?.map(|it| self.keep(case, &it.run)))
+    }
+
+    /// The same within the second budget.
+    pub(super) fn run_aside(&mut self, case: &Case) -> anyhow::Result<Option<Rc<Trial>>> {
+        if let Some(trial) = self.earlier(case) {
+            return Ok(Some(trial));
+        }
+        Ok(self.aside.run(case)?.map(|it| self.keep(case, &it.run)))
+    }
+
+    pub(super) fn runs_left_aside(&self) -> u32 {
+        self.aside.runs_left()
+    }
+
+    fn keep(&mut self, case: &Case, run: &Recording) -> Rc<Trial> {
+        let evidence = &run.evidence;
+        let shared = |test: &TestResult| {
+            Rc::clone(self.names.entry(test.name.clone()).or_insert_with(|| Rc::from(&*test.name)))
+        };
+        let trial = Rc::new(Trial {
+            ended: evidence.tests.iter().filter(|it| it.outcome != Outcome::Skipped).map(shared).collect(),
+            replay: replay::of(self.args, self.session.subject, run),
+            failed: evidence.failed_tests().cloned().collect(),
+            is_shuffled: evidence.is_shuffled,
+            has_others: evidence.has_run_others && !case.selection.tests.is_empty(),
+        });
         self.made.insert(self.key(case), Rc::clone(&trial));
-        Ok(Some(trial))
+        trial
     }
 
     /// These experiments need whole runs, so they have a budget of their own. `None` if that does not suffice.
@@ -80,8 +110,9 @@ impl Trial {
     /// A test that has not run has not passed.
     pub(super) fn answer(&self, test: &str) -> Answer {
         match self.failure(test) {
+            _ if self.has_others => Answer::FailsOtherwise,
             Some(failure) if failure.refusal.is_none() => Answer::SameFailure,
-            None if self.passed.binary_search(&ovid_engine::hash(&test.to_owned())).is_ok() => Answer::Passes,
+            None if self.ended.iter().any(|name| **name == *test) => Answer::Passes,
             _ => Answer::FailsOtherwise,
         }
     }

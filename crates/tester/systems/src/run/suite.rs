@@ -152,7 +152,7 @@ impl Tester<'_> {
     /// Writes the files that a part needs, and removes earlier results.
     fn install_part(&self, host: u32, suite: &Suite, place: usize) -> io::Result<()> {
         let installation = suite.parts()[place].installation(suite);
-        self.cluster().on_disk(host, place, move |machine, files| {
+        self.cluster().on_disk(host, (place, suite.shuffle, &suite.chosen), move |machine, files| {
             let folder = machine.temporary_folder().join(FOLDER);
             if machine.container.is_some() {
                 // The folder is a mount.

@@ -1,4 +1,4 @@
-"""`ovid test -- COMMAND` varies the order of tests, finds the test that another depends on, and names one that hangs."""
+"""`ovid test -- COMMAND` varies the order of tests, finds a polluter, and names a test that hangs."""
 
 import shlex
 
@@ -19,17 +19,14 @@ class Stock(unittest.TestCase):
     def setUpClass(cls):
         assert "class" not in seen
         seen.append("class")
-    def test_buys(self): seen.append("bought")
-    def test_counts(self): pass
-    def test_sells(self): assert "bought" in seen
+    def test_buys(self): pass
+    def test_counts(self): seen.append("counted")
+    def test_ships(self): assert "counted" in seen
 class Steps(unittest.TestCase):
     def test_1_first(self): seen.append(1)
-    def test_2_second(self): assert 1 in seen
+    def test_2_next(self): assert 1 in seen
 """
 MARKED = """import pytest
-def test_a(): pass
-def test_b(): pass
-def test_c(): pass
 @pytest.mark.incremental
 class TestSteps:
     def test_z(self): pass
@@ -42,7 +39,7 @@ describe("door", () => {
   it("knocks", () => process.env.WAITS && new Promise(() => require("net").createServer().listen(7070, "127.0.0.1")));
 });
 """
-# It shuffles the tests so that `test_sells` comes before `test_buys`.
+# It shuffles the tests so that `test_ships` comes before `test_counts`, and would swap the steps.
 SEED = 2
 
 
@@ -69,7 +66,7 @@ class Order(WithSuite):
     def test_a_test_that_needs_another_is_found_while_classes_and_numbered_steps_stay_intact(self):
         self.put("test_shop.py", SHOP)
         report = self.search("--seed", SEED, "--", *UNITTEST, status=0)
-        sentence = "test_shop.Stock.test_sells fails alone, and passes after test_shop.Stock.test_buys"
+        sentence = "test_shop.Stock.test_ships fails alone, and passes after test_shop.Stock.test_counts"
         self.assertEqual([it["order"]["sentence"] for it in report["tests"] if it["failures"]], [sentence])
 
     def test_a_system_file_keeps_the_written_order(self):
@@ -80,11 +77,10 @@ class Order(WithSuite):
 
     def test_pytest_keeps_the_order_of_marked_tests(self):
         self.require("pytest-3")
-        self.put("test_a.py", MARKED)
-        names = "".join(name[-1] for name in self.order_of(2, "--", "pytest-3"))
-        self.assertIn("zyx", names)
-        self.assertEqual(sorted(names.replace("zyx", "")), list("abc"))
-        self.assertNotEqual(names, "abczyx")
+        self.put("test_a.py", "".join(f"def test_{name}(): pass\n" for name in "abc"))
+        self.put("test_b.py", MARKED)
+        names = "".join(name[-1] for name in self.order_of(3, "--", "pytest-3"))
+        self.assertEqual(names, "bcazyx")
 
     def test_node_runs_the_chosen_tests_in_another_order(self):
         self.require("node")
@@ -97,7 +93,9 @@ class Order(WithSuite):
     def test_a_hung_test_of_node_is_named_with_its_listener(self):
         self.require("node")
         self.put("a.test.js", NODE)
-        found = verdicts(self.search("--holds", 0, "--", "env", "WAITS=1", "node", "--test", status=1, seeds=1))
+        found = verdicts(
+            self.search("--holds", 0, "--", "env", "WAITS=1", "node", "--test", status=1, seeds=1)
+        )
         expected = {"a": "passed", "b": "passed", "c": "passed", "knocks": "failed"}
         self.assertEqual(found, {f"a.test.js > door > {name}": it for name, it in expected.items()})
         self.assertIn("waits for a server that listens on port 7070, from a.test.js:4", self.text)

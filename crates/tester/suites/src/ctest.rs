@@ -8,7 +8,7 @@ use crate::reading::{Mark, Outcome, Reading};
 
 /// Reads lines such as `    Start 1: name` and `1/2 Test #1: name ....   Passed`.
 pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
-    let mut names = SortedMap::new();
+    let (mut names, mut ends) = (SortedMap::new(), Vec::new());
     for (place, line) in output.lines().enumerate() {
         let Some((head, rest)) = line.split_once(": ") else { continue };
         match head.split_whitespace().collect::<Vec<_>>()[..] {
@@ -22,6 +22,7 @@ pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
             [_, "Test", number] | ["Test", number] => {
                 let Some(name) = number.strip_prefix('#').and_then(|it| names.get(it)) else { continue };
                 reading.end_span(name, Some(Mark::Line(place)));
+                ends.push(name.clone());
                 let result = rest.strip_prefix(name.as_str()).unwrap_or(rest);
                 match result.split_once("***").map(|it| it.1) {
                     // The XML or the exit status says whether that is a failure.
@@ -35,4 +36,5 @@ pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
             _ => {}
         }
     }
+    reading.sort_like(&ends);
 }

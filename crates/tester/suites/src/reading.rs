@@ -192,6 +192,12 @@ impl Reading {
         }
     }
 
+    /// Puts the tests in the order of `names`, and any others last.
+    pub(crate) fn sort_like(&mut self, names: &[String]) {
+        let places: SortedMap<_, _> = names.iter().zip(0..).collect();
+        self.tests.sort_by_key(|test| places.get(&test.name).copied().unwrap_or(usize::MAX));
+    }
+
     pub(crate) fn begin_span(&mut self, test: &str, from: Option<Mark>) {
         self.open_spans.insert(test.to_owned(), self.spans.len());
         self.spans.push(Span { test: test.to_owned(), from, to: None });

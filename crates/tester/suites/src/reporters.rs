@@ -7,12 +7,11 @@
 
 use std::path::Path;
 
-use ovid_agent::sorted::SortedMap;
 use ovid_shell::{self as shell, Command, excerpt, quotation};
 use serde::Deserialize;
 
 use crate::output::Output;
-use crate::reading::{Grading, Mark, Outcome, Reading, TestResult};
+use crate::reading::{Grading, Mark, Outcome, Reading};
 use crate::runner::Runner;
 use crate::{FOLDER, junit};
 
@@ -200,7 +199,11 @@ pub(crate) fn read(events: &str) -> Reading {
             Err(error) => reading.error = Some(format!("A result cannot be read: {error}.")),
         }
     }
-    add_stopped(&mut reading, stopped.tests, launches > 0 || open_runs != 0);
+    let ends: Vec<_> = stopped.tests.iter().map(|test| test.name.clone()).collect();
+    if launches > 0 || open_runs != 0 {
+        reading.tests.extend(stopped.tests);
+    }
+    reading.sort_like(&ends);
     if open_runs != 0 && reading.unfinished.is_empty() {
         reading.error = Some("The runner did not report its end.".to_owned());
     }
@@ -208,16 +211,6 @@ pub(crate) fn read(events: &str) -> Reading {
     reading.has_silent_runner = launches > 0;
     reading.is_cut_short |= launches > 0 || open_runs != 0 || !reading.unfinished.is_empty();
     reading
-}
-
-/// Puts the results in the order in which their tests have `stopped`. If the runner `is_cut_short`, these stand
-/// in for the results that it has not reported.
-fn add_stopped(reading: &mut Reading, stopped: Vec<TestResult>, is_cut_short: bool) {
-    let places: SortedMap<_, _> = stopped.iter().map(|it| it.name.clone()).zip(0..).collect();
-    if is_cut_short {
-        reading.tests.extend(stopped);
-    }
-    reading.tests.sort_by_key(|test| places.get(&test.name).copied().unwrap_or(usize::MAX));
 }
 
 /// Looks in a script's output for the failure of a runner that has not loaded the reporter.

@@ -65,7 +65,8 @@ function arrange(prototype) {
     const name = nameOf(this);
     if (!name) return start.call(this);
     if (!isChosen(name) && !settings().chosen.some((it) => it.startsWith(`${name} > `))) {
-      Object.assign(this, { skipped: true, fn() {} });
+      // Skipping a suite would cancel its tests, which is a failure.
+      if (!isSuite(this)) Object.assign(this, { skipped: true, fn() {} });
       Object.assign(this.hooks, { before: [], after: [] });
     }
     if (settings().seed === undefined) return start.call(this);

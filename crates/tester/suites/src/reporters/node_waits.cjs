@@ -19,15 +19,16 @@ const unlisted = new Set();
 let isLate = false;
 let reported = "";
 
-// The stack is formatted only when it is read.
+// Only the text of a stack is kept, since its frames would keep objects from being collected.
 function watch(owner, method, subjectOf) {
   owner[method] = new Proxy(owner[method], {
     apply(original, receiver, words) {
       const returned = Reflect.apply(original, receiver, words);
       const subject = subjectOf(receiver, returned, words);
       if (subject && typeof subject === "object") {
-        origins.set(subject, {});
-        captureStackTrace(origins.get(subject));
+        const origin = {};
+        captureStackTrace(origin);
+        origins.set(subject, origin.stack);
       }
       return returned;
     },
@@ -35,12 +36,12 @@ function watch(owner, method, subjectOf) {
 }
 
 function keep(subject) {
-  if (subject && typeof subject === "object") unlisted.add(subject);
+  if (subject && typeof subject === "object") unlisted.add(new WeakRef(subject));
   return subject;
 }
 
 function lineOf(subject) {
-  const lines = String(origins.get(subject)?.stack).split("\n").filter((it) => !it.includes("/node_modules/"));
+  const lines = String(origins.get(subject)).split("\n").filter((it) => !it.includes("/node_modules/"));
   const line = lines.find((it) => it.includes(`${FOLDER}/`) && !it.includes(__dirname));
   const place = line?.slice(line.indexOf(`${FOLDER}/`)).replace(/:\d+\)?$/, "");
   return place && relative(FOLDER, place);
@@ -68,8 +69,9 @@ function report(reasons) {
 
 function look() {
   isLate = true;
-  for (const subject of unlisted) if (!isOpen(subject)) unlisted.delete(subject);
-  const subjects = [...process._getActiveHandles(), ...unlisted].filter((it) => origins.has(it) && (it.hasRef?.() ?? true));
+  for (const it of unlisted) if (!it.deref() || !isOpen(it.deref())) unlisted.delete(it);
+  const all = [...process._getActiveHandles(), ...[...unlisted].map((it) => it.deref())];
+  const subjects = all.filter((it) => origins.has(it) && (it.hasRef?.() ?? true));
   const reasons = subjects.flatMap((subject) => {
     const line = lineOf(subject);
     // The runners have timers and workers of their own.

@@ -10,6 +10,10 @@ use crate::reading::{Mark, Outcome, Reading};
 pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
     let (mut names, mut ends) = (SortedMap::new(), Vec::new());
     for (place, line) in output.lines().enumerate() {
+        if line.contains("% tests passed") {
+            // Whatever the lines look like, no test is left at the summary.
+            reading.unfinished.retain(|name| !names.values().any(|it| it == name));
+        }
         let Some((head, rest)) = line.split_once(": ") else { continue };
         match head.split_whitespace().collect::<Vec<_>>()[..] {
             ["Start", number] if number.parse::<u32>().is_ok() => {

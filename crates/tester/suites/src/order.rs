@@ -1,7 +1,7 @@
 //! Runs the tests of a plain suite in another order, or only some of them.
 //!
-//! The command of a part has [`Slot`]s for the flags that differ between runs, so nothing is compiled again. A
-//! reporter gets the same facts from [`settings`], and reorders the tests inside its runner. A runner that
+//! The command of a part has [`Slot`]s for the flags that differ between runs, so nothing is compiled again.
+//! A reporter gets the same facts from [`settings`], and reorders the tests inside its runner. A runner that
 //! shuffles by itself takes the number of the order as its seed, unless the user has given it one.
 //!
 //! No runner promises that some tests keep their order when the others are left out. The results of a run are
@@ -179,8 +179,9 @@ pub(crate) fn go_shuffle<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Op
     values.all(|it| it.starts_with("on")).then(|| Slot::Shuffle(format!(" -test.shuffle={SEED}")))
 }
 
-/// The slots in front of a binary with Rust's runner, and behind its `arguments`. It shuffles only if it takes
-/// itself for a nightly build. The variable's value names a crate, so a compiler that a test starts stays stable.
+/// The slots in front of a binary with Rust's runner, and behind its `arguments`. It shuffles only if it
+/// takes itself for a nightly build. The variable's value names a crate, so a compiler that a test starts
+/// stays stable.
 pub(crate) fn libtest_shuffle(binary: &[u8], arguments: &[String]) -> Option<[Slot; 2]> {
     let has = |flag: &str| arguments.iter().any(|it| it.starts_with(flag));
     memchr::memmem::find(binary, b"shuffle-seed").filter(|_| !has("--shuffle-seed"))?;
@@ -189,8 +190,8 @@ pub(crate) fn libtest_shuffle(binary: &[u8], arguments: &[String]) -> Option<[Sl
     Some([variable, format!("{unstable} --shuffle-seed {SEED}")].map(Slot::Shuffle))
 }
 
-/// The slot at the end of the arguments of `JUnit`'s launcher or of Maven, or in front of a line with Gradle. An
-/// annotation such as `@TestMethodOrder` overrides these defaults.
+/// The slot at the end of the arguments of `JUnit`'s launcher or of Maven, or in front of a line with Gradle.
+/// An annotation such as `@TestMethodOrder` overrides these defaults.
 pub(crate) fn junit_shuffle(runner: Runner) -> Option<Slot> {
     let flags = |start| JUNIT_SETTINGS.map(|it| format!(" {start}junit.jupiter.{it}"));
     let words = |start| flags(start).map(|it| it.replace('$', "\\$")).concat();

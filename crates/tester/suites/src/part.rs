@@ -292,7 +292,8 @@ impl Part {
                         }
                     }
                     // The XML is written at the end, and behind a script perhaps not at all.
-                    let lacks_xml = matches!(self.source, Source::Script) || !reading.has_ended;
+                    let lacks_xml =
+                        matches!(self.source, Source::Script) || !reading.has_ended && !suite.is_graded;
                     ctest::add_tries(&mut reading, output);
                     if lacks_xml {
                         nextest::add_results(&mut reading, &printed[1]);

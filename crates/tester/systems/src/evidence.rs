@@ -76,7 +76,8 @@ pub(crate) struct Evidence {
     /// Whether the suite may have more tests than it has reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_lack_tests: bool,
-    /// Whether a runner has said that it shuffles its tests. Only in the written order is that its own choice.
+    /// Whether a runner has said that it shuffles its tests. Only in the written order is that its own
+    /// choice.
     #[serde(skip)]
     pub(crate) is_shuffled: bool,
     /// Whether a test has run that was not chosen.

@@ -63,8 +63,8 @@ impl Engine {
     }
 
     /// The stacks of all threads of a host, as lines for a report. They lack the frames whose place contains
-    /// `hidden`, and all variables, which may hold secrets. Also returns all functions on each stack. The run is
-    /// not affected.
+    /// `hidden`, and all variables, which may hold secrets. Also returns all functions on each stack. The run
+    /// is not affected.
     pub fn describe_stacks(&mut self, host: NamedHost, hidden: &str) -> (Vec<String>, Vec<Vec<String>>) {
         let mut stacks = self.stacks(&[host.number], ovid_stepper::StackScope::All);
         let lines = self.describe(host, &mut stacks, Some(hidden), None);

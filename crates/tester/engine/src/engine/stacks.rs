@@ -19,8 +19,8 @@ pub(super) struct Stacks {
 }
 
 impl Stacks {
-    /// Removes the native frames below those of JavaScript. Returns `false` for Node.js in its event loop, where
-    /// all stacks look the same.
+    /// Removes the native frames below those of JavaScript. Returns `false` for Node.js in its event loop,
+    /// where all stacks look the same.
     pub(super) fn keep_javascript(&mut self) -> bool {
         let is_node = self.process.runtime == Runtime::Node && !self.lacks_dump;
         let Some(main) = self.process.threads.first_mut().filter(|_| is_node) else { return true };

@@ -15,7 +15,8 @@ const isSuite = (test) => test.reportedType === "suite";
 // The name in the runner's report. Hooks and subtests have none.
 function nameOf({ parent, name, loc }) {
   if (!parent || !loc?.file) return undefined;
-  const outer = parent.parent ? isSuite(parent) && nameOf(parent) : relative(FOLDER, loc.file.replace(/^file:\/\//, ""));
+  const file = relative(FOLDER, loc.file.replace(/^file:\/\//, ""));
+  const outer = parent.parent ? isSuite(parent) && nameOf(parent) : file;
   return outer ? `${outer} > ${name}` : undefined;
 }
 

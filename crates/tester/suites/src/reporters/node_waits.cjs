@@ -52,7 +52,7 @@ function describe(subject) {
   if (subject instanceof net.Server) return `a server that listens on ${address(subject.address())}`;
   if (subject instanceof dgram.Socket) return `a UDP socket on ${address(subject.address())}`;
   if (subject instanceof ChildProcess) return `the child process \`${subject.spawnfile}\``;
-  if (subject instanceof net.Socket) return subject.remotePort ? `a connection to port ${subject.remotePort}` : "a connection";
+  if (subject instanceof net.Socket) return `a connection${subject.remotePort ? ` to port ${subject.remotePort}` : ""}`;
   return `${subject._repeat ? "an interval" : "a timer"} of ${subject._idleTimeout} ms`;
 }
 

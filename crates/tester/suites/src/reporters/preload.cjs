@@ -18,7 +18,8 @@ let known;
 function settings() {
   if (!known) {
     const [kind, seed, ...tests] = textOf(`${__dirname}/settings`).split("\0");
-    known = { follows: kind !== "graded", seed: seed ? Number(seed) : undefined, chosen: kind === "plain" ? tests : [] };
+    const chosen = kind === "plain" ? tests : [];
+    known = { follows: kind !== "graded", seed: seed ? Number(seed) : undefined, chosen };
   }
   return known;
 }
@@ -32,7 +33,8 @@ function isChosen(name) {
 function shuffled(items, nameOf) {
   const { seed } = settings();
   if (seed === undefined) return items;
-  const rank = (item) => require("crypto").createHash("sha256").update(`${seed} ${nameOf(item)}`).digest().readUInt32BE(0);
+  const { createHash } = require("crypto");
+  const rank = (item) => createHash("sha256").update(`${seed} ${nameOf(item)}`).digest().readUInt32BE(0);
   return items.map((item) => [rank(item), item]).sort((one, other) => one[0] - other[0]).map((pair) => pair[1]);
 }
 
@@ -143,7 +145,8 @@ function launchJest(program) {
   const { follows, seed } = settings();
   const has = (...flags) => argv.some((word) => flags.includes(word.split("=")[0]));
   const flags = [`--reporters=${__dirname}/jest_reporter.cjs`, "--reporters=default"];
-  const [, major, minor] = (/"version": "(\d+)\.(\d+)/.exec(textOf(`${dirname(program)}/../package.json`)) || []).map(Number);
+  const version = /"version": "(\d+)\.(\d+)/.exec(textOf(`${dirname(program)}/../package.json`));
+  const [, major, minor] = (version || []).map(Number);
   if (seed !== undefined && !has("--seed") && (major > 29 || (major === 29 && minor >= 5))) {
     flags.push(...(has("--randomize") ? [] : ["--randomize"]), `--seed=${seed}`);
   }

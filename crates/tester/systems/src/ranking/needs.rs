@@ -257,7 +257,8 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         }
     }
 
-    /// Any change gives a command that shuffles by itself another order, so this comes before the other sources.
+    /// Any change gives a command that shuffles by itself another order, so this comes before the other
+    /// sources.
     fn of_own_shuffle(&mut self, plain: &Case) -> Result<Option<Need>, Stop> {
         if !self.shuffles(plain)? {
             return Ok(None);

@@ -1,12 +1,12 @@
 //! Finds the tests on which the result of another one depends.
 //!
-//! A *victim* passes alone, and fails after its *polluter*. A *brittle* test fails alone, and passes after the
-//! test that sets its state. Either way, the search is for the fewest tests before it that turn its result, by
-//! delta debugging with runs of only those tests. A runner need not keep the order of the tests that are left, so
-//! each run says which have come first.
+//! A *victim* passes alone, and fails after its *polluter*. A *brittle* test fails alone, and passes after
+//! the test that sets its state. Either way, the search is for the fewest tests before it that turn its
+//! result, by delta debugging with runs of only those tests. A runner need not keep the order of the tests
+//! that are left, so each run says which have come first.
 //!
-//! **Invariant.** Leaving a test out also changes the random numbers and the schedule of the others. So a claim
-//! is made only if it holds in several seeds.
+//! **Invariant.** Leaving a test out also changes the random numbers and the schedule of the others. So a
+//! claim is made only if it holds in several seeds.
 
 use ovid_agent::text::{listed, plural};
 use ovid_search::{Answer, Case, Source};
@@ -39,8 +39,8 @@ struct Witness {
     earlier: Vec<String>,
 }
 
-/// Both cases have been tried, and hold no thread. `base` has failed in another order, and the `written` one has
-/// passed. Without that, `base` is any case of a command that shuffles by itself.
+/// Both cases have been tried, and hold no thread. `base` has failed in another order, and the `written` one
+/// has passed. Without that, `base` is any case of a command that shuffles by itself.
 pub(super) fn find(
     trials: &mut Trials<'_>,
     test: &str,

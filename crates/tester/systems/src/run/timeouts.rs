@@ -61,7 +61,8 @@ impl Tester<'_> {
     }
 
     /// Keeps the stacks of the latest command that has not ended in time. Call this before it is killed. If
-    /// the hang `fails_run`, this is also the moment for `--stop-at end`. Returns the functions on each stack.
+    /// the hang `fails_run`, this is also the moment for `--stop-at end`. Returns the functions on each
+    /// stack.
     pub(super) fn note_hang(
         &self,
         host: u32,

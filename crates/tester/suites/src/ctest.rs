@@ -8,8 +8,12 @@ use crate::reading::{Mark, Outcome, Reading};
 
 /// Reads lines such as `    Start 1: name` and `1/2 Test #1: name ....   Passed`.
 pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
-    let mut names = SortedMap::new();
+    let (mut names, mut ends) = (SortedMap::new(), Vec::new());
     for (place, line) in output.lines().enumerate() {
+        if line.contains("% tests passed") {
+            // Whatever the lines look like, no test is left at the summary.
+            reading.unfinished.retain(|name| !names.values().any(|it| it == name));
+        }
         let Some((head, rest)) = line.split_once(": ") else { continue };
         match head.split_whitespace().collect::<Vec<_>>()[..] {
             ["Start", number] if number.parse::<u32>().is_ok() => {
@@ -17,10 +21,12 @@ pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
                 let name = rest.rsplit_once(" (run ").map_or(rest, |it| it.0).trim_end();
                 names.insert(number.to_owned(), name.to_owned());
                 reading.begin_span(name, Some(Mark::Line(place)));
+                reading.unfinished.insert(name.to_owned());
             }
             [_, "Test", number] | ["Test", number] => {
                 let Some(name) = number.strip_prefix('#').and_then(|it| names.get(it)) else { continue };
                 reading.end_span(name, Some(Mark::Line(place)));
+                ends.push(name.clone());
                 let result = rest.strip_prefix(name.as_str()).unwrap_or(rest);
                 match result.split_once("***").map(|it| it.1) {
                     // The XML or the exit status says whether that is a failure.
@@ -34,4 +40,5 @@ pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
             _ => {}
         }
     }
+    reading.sort_like(&ends);
 }

@@ -18,6 +18,19 @@ pub(super) struct Stacks {
     pub(super) failure: Option<String>,
 }
 
+impl Stacks {
+    /// Removes the native frames below those of JavaScript. Returns `false` for Node.js in its event loop,
+    /// where all stacks look the same.
+    pub(super) fn keep_javascript(&mut self) -> bool {
+        let is_node = self.process.runtime == Runtime::Node && !self.lacks_dump;
+        let Some(main) = self.process.threads.first_mut().filter(|_| is_node) else { return true };
+        if main.frames.iter().any(|it| it.is_own) {
+            main.frames.retain(|it| it.is_own);
+        }
+        !main.frames.iter().any(|it| it.function == "uv__io_poll" || it.function.starts_with("epoll_"))
+    }
+}
+
 impl Engine {
     /// The processes of these hosts, as far as they can be read from outside.
     pub(super) fn stacks(&self, hosts: &[u32], scope: StackScope) -> Vec<Stacks> {

@@ -8,6 +8,8 @@
 //! A trace is untrusted input. It is embedded as JSON with `<` escaped, and the scripts display it only as
 //! text. The page's Content Security Policy allows only the hash of its own script.
 
+#[cfg(feature = "tester")]
+pub mod comparison;
 #[cfg(feature = "service")]
 pub mod steps;
 
@@ -99,6 +101,7 @@ const SCRIPTS: &[&str] = &[
     include_str!("page/stop.js"),
     include_str!("page/panel.js"),
     include_str!("page/verdict.js"),
+    include_str!("page/cause.js"),
     include_str!("page/address.js"),
     include_str!("page/focus.js"),
     include_str!("page/main.js"),

@@ -1,7 +1,7 @@
 //! The one stream of classified steps, by which a search watches a run and finds the moments of its faults.
 
 use ovid_agent::time::Time;
-use ovid_engine::DiskUse;
+use ovid_engine::{DiskUse, Position};
 
 use crate::fault::Fault;
 
@@ -38,6 +38,7 @@ pub struct Activity<'a> {
     /// Each with its receiver. They are still on the wire.
     pub messages: &'a [(u32, Vec<u8>)],
     pub disk_use: Option<&'a DiskUse>,
+    pub began: Position,
     /// The shape of the messages, and that of the host's previous activity.
     pub shape: u64,
     pub previous_shape: u64,

@@ -11,6 +11,7 @@ mod holds;
 mod incidents;
 mod line_log;
 mod look;
+mod probes;
 mod snapshot;
 mod stacks;
 mod stop;
@@ -36,6 +37,8 @@ use self::holds::Holds;
 use self::incidents::Incidents;
 use self::line_log::LineLog;
 pub use self::look::{Look, NamedHost, Sight};
+use self::probes::Probes;
+pub use self::probes::{Position, Probe};
 pub use self::snapshot::Snapshot;
 use self::stop::Stop;
 use crate::call_log::CallLog;
@@ -82,6 +85,9 @@ pub struct Engine {
     debuggers: Debuggers,
     stop: Option<Stop>,
     line_log: Option<LineLog>,
+    probes: Probes,
+    /// After the latest step that has sent messages or used the disk.
+    position: Position,
     steps: u64,
     busy_time: Duration,
     is_watching: bool,
@@ -121,6 +127,7 @@ pub enum Event {
         /// A hash of the messages' first words and rough lengths. Messages of one kind mostly share it.
         shape: u64,
         disk_use: Option<DiskUse>,
+        began: Position,
     },
     /// The program has exceeded the rate of messages, as the text explains.
     Flood(String),
@@ -180,6 +187,8 @@ impl Engine {
             debuggers: Debuggers::default(),
             stop: None,
             line_log: None,
+            probes: Probes::new(),
+            position: Position::default(),
             steps: 0,
             busy_time: Duration::ZERO,
             is_watching: false,
@@ -484,6 +493,8 @@ impl Engine {
         let process = self.running.get_mut(&host).expect("only running programs are due");
         process.steps += 1;
         process.stepper.set_hold_count(self.holds.count);
+        self.probe(host);
+        let process = self.running.get_mut(&host).expect("a probe leaves the run alone");
         let result = process.stepper.step(self.now.as_nanos());
         self.extend_line_log(host);
         self.conclude_step(host, result);
@@ -514,7 +525,7 @@ impl Engine {
             return self.fail(host, Event::Failed(why));
         }
         let process = self.running.get_mut(&host).expect("it has just taken a step");
-        let end = whole_microseconds(step.now_ns).max(self.now);
+        let (began, end) = (self.position.at(self.now), whole_microseconds(step.now_ns).max(self.now));
         self.busy_time += end.since(self.now);
         (process.due, process.free_at) = (step.deadline_ns.map(whole_microseconds), end);
         process.deadline = process.due;
@@ -560,9 +571,13 @@ impl Engine {
         for &(receiver, _) in &messages {
             self.expect_message(Some(host), receiver);
         }
-        if self.is_watching && (step.disk_use.is_some() || !messages.is_empty()) {
+        let is_active = step.disk_use.is_some() || !messages.is_empty();
+        if is_active {
+            self.position = began.after_step(end);
+        }
+        if is_active && self.is_watching {
             let shape = shape(messages.iter().map(|(_, bytes)| &bytes[..]));
-            self.emit(end, host, Event::Activity { messages, shape, disk_use: step.disk_use });
+            self.emit(end, host, Event::Activity { messages, shape, disk_use: step.disk_use, began });
         }
         let events = [status.map(Event::Exited), step.exit.map(|_| Event::Ended), flood.map(Event::Flood)];
         for event in events.into_iter().flatten() {

@@ -29,6 +29,11 @@ impl Moment {
     pub fn host(&self) -> Option<&str> {
         self.host.as_deref()
     }
+
+    /// `None` for the end of the run.
+    pub fn time(&self) -> Option<Time> {
+        self.rule.time()
+    }
 }
 
 impl Rule {

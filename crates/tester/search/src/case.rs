@@ -11,6 +11,7 @@ use ovid_agent::time::Time;
 use ovid_engine::HoldPoint;
 use serde::{Deserialize, Serialize};
 
+use crate::exact::Exact;
 use crate::machine::Machine;
 
 /// The parameters that differ between the runs of one command.
@@ -29,6 +30,7 @@ pub struct Case {
     pub machine: Machine,
     /// The faults that a sweep has chosen, in the order of time. No planned fault follows them.
     pub crash_points: Vec<CrashPoint>,
+    pub exact: Exact,
     /// What replaces the seed's faults and holds in a run around a saved failure. Only the subject reads it.
     pub steering: Option<Arc<dyn Any + Send + Sync>>,
 }

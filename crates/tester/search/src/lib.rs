@@ -16,6 +16,7 @@
 mod budget;
 mod case;
 mod cause;
+mod exact;
 mod machine;
 mod process;
 mod progress;
@@ -35,6 +36,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use self::budget::{Budget, work_of};
 pub use self::case::{CHOSEN_CRASH, Case, Choices, ChosenFault, CrashPoint, Happened, Numbers, Selection};
 pub use self::cause::{Cause, Line, Place};
+pub use self::exact::{Exact, Reseed, exact_seconds, parse_seconds};
 pub use self::machine::{Day, Machine, Scope, Source, TimeOfDay};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
 pub use self::progress::{Pace, is_past, print_costs, progress_bar, real_now};

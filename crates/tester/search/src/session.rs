@@ -32,6 +32,7 @@ use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use self::measuring::{Measured, Measurement};
 use crate::budget::Budget;
 use crate::case::{Case, Selection};
+use crate::exact::Exact;
 use crate::lock;
 use crate::machine::Machine;
 use crate::progress::{Pace, ProgressLog, progress_bar};
@@ -143,6 +144,7 @@ impl<'a, S: Subject> Session<'a, S> {
             takes_stacks: false,
             machine: self.settings.machine,
             crash_points: Vec::new(),
+            exact: Exact::default(),
             steering: None,
         }
     }

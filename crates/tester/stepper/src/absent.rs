@@ -128,6 +128,11 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn step_to_call(&mut self, _: u64, _: Option<(&[u8], usize)>) -> Option<i32> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn dump_stacks(&mut self, _: crate::StackScope) -> crate::Dumps {
         match self.0 {}
     }

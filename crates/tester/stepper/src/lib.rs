@@ -441,6 +441,8 @@ pub struct DiskUse {
     pub name: Vec<u8>,
     /// The length of a write.
     pub bytes: u64,
+    /// The number of the file that is written or synced. It outlasts a rename.
+    pub file: Option<u64>,
 }
 
 /// One write to standard output or standard error.

@@ -11,7 +11,7 @@ use clap::Args;
 use clap::builder::ArgPredicate;
 use ovid_cluster::{NodeFiles, Room, SECONDS_MAX};
 use ovid_search::{
-    CrashPoint, DebugArgs, Machine, Measured, Numbers, RunHash, Seeds, Selection, Settings, Shard,
+    CrashPoint, DebugArgs, Machine, Measured, Numbers, Reseed, RunHash, Seeds, Selection, Settings, Shard,
 };
 use ovid_shell::{self as shell, quoted};
 
@@ -100,8 +100,8 @@ pub struct SystemArgs {
     /// budget of work allows, or 0 for a Compose project without a test]
     #[arg(long, value_name = "COUNT", help_heading = "The search")]
     pub(crate) crash_points: Option<usize>,
-    /// The counted work to spend on shrinking a failure, in seconds of an ordinary core [default: 60, or 0
-    /// for one seed]
+    /// The counted work to spend on shrinking a failure, in seconds of an ordinary core. Finding its cause
+    /// may take one run for every two of them [default: 60, or 0 for one run]
     #[arg(long, value_name = "SECONDS", help_heading = "The search")]
     pub(crate) shrink_limit: Option<u32>,
     /// Write a JSON report
@@ -151,6 +151,14 @@ pub struct SystemArgs {
     #[arg(long, value_name = "POINT", requires = "seed", conflicts_with = "seeds")]
     #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) crash_point: Vec<CrashPoint>,
+    /// Inject exactly this fault in place of the seed's, such as pause,n1,at=1.5,for=2. Can be repeated
+    #[arg(long, requires = "seed", conflicts_with_all = ["seeds", "crash_point", "shrink_limit"])]
+    #[arg(help_heading = "Flags that a failure prints")]
+    pub(crate) fault: Vec<String>,
+    /// From this virtual time on, let another seed choose the schedule
+    #[arg(long, value_name = "SECONDS:SEED", requires = "seed", conflicts_with_all = ["seeds", "shrink_limit"])]
+    #[arg(help_heading = "Flags that a failure prints")]
+    pub(crate) reseed: Option<Reseed>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "one_run", conflicts_with = "seeds")]
     #[arg(help_heading = "Flags that a failure prints")]
@@ -299,7 +307,8 @@ impl SystemArgs {
     }
 
     pub(crate) fn settings(&self, system: &System) -> Settings {
-        let shrink_limit_s = self.shrink_limit.unwrap_or(if self.seed_count() > 1 { 60 } else { 0 });
+        let is_search = self.seed_count() > 1 || self.saved.path.is_some() && self.saved.attempt.is_none();
+        let shrink_limit_s = self.shrink_limit.unwrap_or(if is_search { 60 } else { 0 });
         Settings {
             store: self.store.clone(),
             jobs: self.jobs,

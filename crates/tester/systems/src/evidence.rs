@@ -21,6 +21,7 @@ use ovid_suites::{Progress, TestResult};
 use serde::{Deserialize, Serialize};
 
 use crate::file::{Role, System};
+use crate::watchers::calls::Calls;
 use crate::watchers::gaps::Gaps;
 use crate::watchers::trail::Trail;
 
@@ -112,6 +113,8 @@ pub(crate) struct Evidence {
     pub(crate) gaps: Arc<Gaps>,
     #[serde(skip)]
     pub(crate) trail: Arc<Trail>,
+    #[serde(skip)]
+    pub(crate) calls: Arc<Calls>,
     #[serde(skip)]
     pub(crate) sanitizers: Reports,
     #[serde(skip)]

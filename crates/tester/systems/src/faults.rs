@@ -78,6 +78,42 @@ pub(crate) fn targets(system: &System, seed: u64, kind: Kind) -> Vec<u32> {
     servers.filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id).chain(drivers).collect()
 }
 
+/// A host that a file or a flag names as a victim, or as the end of a link.
+pub(crate) fn host_named(system: &System, name: &str) -> Result<u32, String> {
+    let clients = system.servers.iter().filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id);
+    let drivers = (CHECKER + 1..).take(system.test.drivers_max());
+    let mut all = system.servers.iter().map(|it| it.id).chain(clients).chain(drivers);
+    all.find(|&host| system.name(host) == name).ok_or_else(|| format!("the system has no host `{name}`"))
+}
+
+/// Says why no seed would plan a fault with these victims, if none would.
+pub(crate) fn check_victims(
+    system: &System,
+    kind: Kind,
+    targets: &[u32],
+    victims: &[u32],
+) -> Result<(), String> {
+    if let Some(&spared) = victims.iter().find(|host| !targets.contains(host)) {
+        return Err(format!("the system does not allow this fault on {}", system.name(spared)));
+    }
+    if kind == Kind::Quorum && victims.len() < targets.len() {
+        return Err("a quorum schedule has all servers that allow it as its victims".to_owned());
+    }
+    let most = match kind {
+        Kind::ClockSkew | Kind::Quorum => targets.len(),
+        _ if kind.destroys_data() || matches!(kind, Kind::Custom(_)) => 1,
+        _ => system.victims_max,
+    };
+    if !(1..=most).contains(&victims.len()) || SortedSet::from_iter(victims).len() < victims.len() {
+        return Err(format!("the system allows this fault 1 to {most} different victims"));
+    }
+    Ok(())
+}
+
+pub(crate) fn may_cut(targets: &[u32], (from, to): (u32, u32)) -> bool {
+    from != to && [from, to].iter().any(|&it| !hosts::is_server(it) || targets.contains(&it))
+}
+
 pub(crate) fn describe_link(system: &System, kind: Kind, (from, to): (u32, u32)) -> String {
     let (from, to) = (system.name(from), system.name(to));
     if kind == Kind::Partition { format!("{from} from {to}") } else { format!("from {from} to {to}") }

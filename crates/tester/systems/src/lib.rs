@@ -20,6 +20,7 @@ mod date;
 mod debugging;
 mod document;
 mod evidence;
+mod exact;
 mod example;
 mod faults;
 mod file;
@@ -199,8 +200,9 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         } else {
             remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), &checks)?);
         }
-    } else if let Some(saved::Recurrence { run, repeated, remark }) = recurrence {
+    } else if let Some(saved::Recurrence { mut run, mut repeated, remark }) = recurrence {
         summaries.push(summarise(&run));
+        causes::explain_faults(args, session, (&mut run, &mut repeated))?;
         remarks.push(remark);
         runs = Some((run, repeated));
     }

@@ -49,9 +49,11 @@ fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str
     let machine = attempt.as_ref().map_or_else(|| machines::for_replay(system, case), |it| it.base.machine);
     let case = attempt.as_ref().map_or(case, |it| &it.base);
     let time_limit_s = Some(case.time_limit_s).filter(|it| *it != system.time_limit_s);
-    let points: Vec<_> =
-        case.kept_crash_points().iter().map(|it| ("--crash-point", Some(it.to_string()))).collect();
+    let points = case.kept_crash_points().iter().map(|it| ("--crash-point", Some(it.to_string())));
+    let faults = case.exact.faults.iter().map(|it| ("--fault", Some(word(it))));
+    let points: Vec<_> = points.chain(faults).collect();
     let flags = [
+        ("--reseed", case.exact.reseed.map(|it| it.to_string())),
         ("--only-faults", case.selection.faults.as_ref().map(ToString::to_string)),
         ("--holds", case.holds.map(|it| it.to_string())),
         ("--machine", (!machine.is_empty()).then(|| machine.to_string())),
@@ -60,6 +62,12 @@ fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str
     ];
     let first = [("--time-limit", time_limit_s.map(|it| it.to_string()))];
     first.into_iter().chain(points).chain(flags).filter_map(|(flag, value)| Some((flag, value?)))
+}
+
+/// A shell needs no quotes around commas and equals signs.
+fn word(text: &str) -> String {
+    let bare = text.replace([',', '='], "");
+    if quoted(&bare) == bare { text.to_owned() } else { quoted(text) }
 }
 
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {

@@ -479,8 +479,7 @@ impl Outcome {
                 // The user may have interrupted a long search.
                 let rows =
                     if self.validity() == Validity::Invalid { Vec::new() } else { self.evidence_table() };
-                return [vec![self.before_failure(passed)], rows, self.leaks(), vec![shown.text.clone()]]
-                    .concat();
+                return shown.around([vec![self.before_failure(passed)], rows, self.leaks()].concat());
             }
             Some(shown) if self.validity() != Validity::Valid => return vec![shown.text.clone()],
             Some(shown) => vec![shown.text.clone()],

@@ -1,5 +1,6 @@
 //! Writes the results folder of the run that is shown, with the page that opens on its failure.
 
+mod comparison;
 mod scene;
 
 use std::fs::{self, File};
@@ -47,6 +48,16 @@ pub(crate) struct Shown {
     pub(crate) text: String,
 }
 
+impl Shown {
+    /// Its text with `lines` after its cause, with which a report begins.
+    pub(crate) fn around(&self, lines: Vec<String>) -> Vec<String> {
+        let parts = self.cause.as_ref().and_then(|_| self.text.split_once("\n\n"));
+        let (cause, rest) =
+            parts.map_or((None, &*self.text), |(cause, rest)| (Some(format!("{cause}\n")), rest));
+        cause.into_iter().chain(lines).chain([rest.to_owned()]).collect()
+    }
+}
+
 /// `remarks` describe how the run came about, and `gaps` are those of all seeds.
 pub(crate) fn write(
     args: &SystemArgs,
@@ -63,10 +74,7 @@ pub(crate) fn write(
     lines.extend((!faults.is_empty()).then(|| format!("\nFaults:\n  {}", faults.join("\n  "))));
     lines.extend(failed_calls(session, recording)?.map(|calls| format!("\n{calls}")));
     let different_call = session.first_different_call(recording, repeated)?;
-    let mut redaction = session.subject.redaction.clone();
-    for test in &recording.evidence.tests {
-        redaction.except_name(&test.name);
-    }
+    let redaction = redaction_of(session.subject, recording);
     let explanation = lines.join("\n");
 
     let title = session.subject.workload.as_ref().map_or("test".to_owned(), |it| it.workload.title());
@@ -93,10 +101,12 @@ pub(crate) fn write(
         signs: &recording.evidence.signs,
         events: &mut events,
     }
-    .mark(&report, &explanation);
+    .mark(&report, cause.as_ref(), &explanation);
     let name = if report.validity == Validity::Valid { "messages.html" } else { "failure.html" };
     let page = match application {
-        Some(it) => write_story(results.join(name), events, it, (&report, &replay), &redaction)?,
+        Some(it) => {
+            write_story(results.join(name), events, it, (&report, cause.as_ref(), &replay), &redaction)?
+        }
         None => store.write_page(name, Trace::new(events), &report)?,
     };
 
@@ -106,7 +116,9 @@ pub(crate) fn write(
     lines.extend(final_reads.and_then(|reads| describe_final_reads(reads, report.validity)));
     lines.extend(remarks);
     lines.push(format!("Messages and logs: {}", page.display()));
-    lines.extend(call_log);
+    lines.extend(
+        comparison::write(session.subject, recording, &page, &redaction)?.into_iter().chain(call_log),
+    );
     if recording.is_complete {
         lines.extend(replay::first_different_line(args, &command, recording, &store));
         lines.extend(recording.debugging_advice());
@@ -126,6 +138,14 @@ pub(crate) fn write(
         run: args.for_grader.then(|| recording.for_grader()),
         text: lines.join("\n"),
     })
+}
+
+fn redaction_of(system: &System, recording: &Recording) -> Redaction {
+    let mut redaction = system.redaction.clone();
+    for test in &recording.evidence.tests {
+        redaction.except_name(&test.name);
+    }
+    redaction
 }
 
 fn describe_faults(recording: &Recording) -> Vec<String> {
@@ -148,10 +168,11 @@ fn write_story(
     path: PathBuf,
     mut events: Vec<Event>,
     mut story: Story,
-    (report, replay): (&Report, &str),
+    (report, cause, replay): (&Report, Option<&Cause>, &str),
     redaction: &Redaction,
 ) -> anyhow::Result<PathBuf> {
     story.verdict = redaction.text(&report.verdict()).into_owned();
+    story.cause = cause.map(|it| redaction.text(&it.to_string()).into_owned());
     for event in &mut events {
         redaction.event(event);
     }

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use ovid_agent::text::print_note;
 use ovid_checkers::history::Validity;
-use ovid_search::Case;
+use ovid_search::{Case, Exact};
 use ovid_shell::quoted;
 
 pub(crate) use self::check::Check;
@@ -83,7 +83,12 @@ pub(crate) fn check_all(
 /// The one case that the flags name. For a saved failure without `--attempt`, that takes a search.
 pub(crate) fn chosen_case(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Case> {
     let Some(path) = &args.saved.path else {
-        return Ok(Case { crash_points: args.crash_point.clone(), ..session.case(args.seed.unwrap_or(1)) });
+        let exact = Exact { faults: args.fault.clone(), reseed: args.reseed, probes: None };
+        return Ok(Case {
+            crash_points: args.crash_point.clone(),
+            exact,
+            ..session.case(args.seed.unwrap_or(1))
+        });
     };
     let failure = load(args, session.subject, path)?;
     if let Some(number) = args.saved.attempt {

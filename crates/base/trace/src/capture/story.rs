@@ -12,6 +12,8 @@ use super::records::Capture;
 pub struct Story {
     /// The result of the run for people. Its first line is the headline.
     pub verdict: String,
+    /// Why the run has failed, in the same form.
+    pub cause: Option<String>,
     /// The string table that `exchanges` index into.
     words: Vec<String>,
     exchanges: Vec<Row>,

@@ -11,6 +11,7 @@ const TOPICS = {
   retried: { headline: "fails a try, and passes later", mark: "!", look: "odd", label: "A try fails at " },
   interrupted: { headline: "The run was interrupted here", mark: "■", look: "calm", label: "The run was interrupted at " },
   undecided: { headline: "The run has no verdict", mark: "?", look: "odd", label: "The run has no verdict, after " },
+  cause: { headline: "The cause is here", mark: "◆", look: "failed", label: "Cause: " },
   failed: { headline: "The test fails here", mark: "✗", look: "failed", label: "The test fails at " },
 };
 /** Matches stack traces on standard error, which are listed under "What went wrong". */
@@ -77,7 +78,7 @@ const evidence = [...topicOf].filter(([, topic]) => topic === "evidence").map(([
 
 /** The event that a checker's note is about. Any other event stands for itself. */
 function markedBy(note) {
-  const isMark = (event) => ["evidence", ...ENDINGS].includes(topicOf.get(event));
+  const isMark = (event) => ["evidence", "cause", ...ENDINGS].includes(topicOf.get(event));
   let event = note;
   while (isMark(event)) event = model.lines[model.server[event]][model.place[event] - 2];
   return model.at[event] === model.at[note] ? event : note;

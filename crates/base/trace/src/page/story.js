@@ -188,11 +188,11 @@ function startStory() {
     "A call is shown under a request that its sender was serving at the time, so background work can appear there too.",
     ...omissions.filter((text) => !text.startsWith("Only ")),
   ];
-  const left = [verdictSection(), found ? failureSection(found) : "", troubleSection(found?.wrong), make("section", { id: "requests" })];
+  const left = [causeSection(), verdictSection(), found ? failureSection(found) : "", troubleSection(found?.wrong), make("section", { id: "requests" })];
   const right = [faultSection(), routeSection(), ...notes.map((text) => make("p", { className: "soft" }, text))];
   byId("filters").before(make("div", { id: "application", role: "main" }, make("div", {}, ...left), make("div", {}, ...right)));
   fillRequests("All requests", roots, 0);
-  showStory(true);
+  showStory(location.hash !== "#diagram");
 }
 
 startStory();

@@ -55,4 +55,5 @@ function startLab() {
     showPublished(-1);
   }
   if (failure >= 0) openAtFailure();
+  openAtCause();
 }

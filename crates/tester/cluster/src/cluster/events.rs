@@ -76,8 +76,8 @@ impl Cluster<'_> {
                 }
                 self.tell(News::Notice(notice, text));
             }
-            Event::Activity { shape, disk_use, messages } => {
-                self.note_activity(at, host, shape, disk_use.as_ref(), &messages);
+            Event::Activity { shape, disk_use, messages, began } => {
+                self.note_activity((began, at), host, shape, disk_use.as_ref(), &messages);
             }
             Event::CommandOutput(number, stream, bytes) => {
                 self.handle_command(at, (host, number), Event::Output(stream, bytes))?;

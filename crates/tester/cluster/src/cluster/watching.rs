@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use ovid_agent::time::Time;
-use ovid_engine::{DiskUse, Engine};
+use ovid_engine::{DiskUse, Engine, Position};
 
 use super::{Cluster, News};
 use crate::fault::Fault;
@@ -39,7 +39,7 @@ impl Cluster<'_> {
 
     pub(super) fn note_activity(
         &mut self,
-        at: Time,
+        (began, at): (Position, Time),
         host: u32,
         shape: u64,
         disk_use: Option<&DiskUse>,
@@ -50,7 +50,7 @@ impl Cluster<'_> {
         let test = &self.blueprint.test_hosts;
         let guests = if test.runs_in(host) { self.guests(host) } else { Vec::new() };
         let guests: Vec<_> = guests.into_iter().map(|(guest, _)| guest).collect();
-        let activity = Activity { messages, disk_use, shape, previous_shape, guests: &guests };
+        let activity = Activity { messages, disk_use, began, shape, previous_shape, guests: &guests };
         self.show_step(at, host, Action::Activity(activity));
         // Whether a command has got what it wanted is unknown, so any reply counts.
         let is_test = |&(other, _): &(u32, _)| other > hosts::CHECKER || test.runs_in(other);

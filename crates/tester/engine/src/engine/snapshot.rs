@@ -78,6 +78,7 @@ impl Engine {
             debuggers: Debuggers::default(),
             stop: None,
             line_log: None,
+            probes: self.probes.clone(),
             call_log: None,
             failed_calls: self.failed_calls.clone(),
             ..*self

@@ -199,7 +199,8 @@ impl<'a> Master<'a> {
     fn collect_events(&mut self) -> usize {
         let mut weight = 0_usize;
         while let Some((at, host, event)) = self.engine.take_event() {
-            if let (Some(quorum), Event::Activity { messages, shape, disk_use }) = (&mut self.quorum, &event)
+            if let (Some(quorum), Event::Activity { messages, shape, disk_use, .. }) =
+                (&mut self.quorum, &event)
             {
                 let steps = Rc::make_mut(quorum).observe(host, messages.len(), *shape, disk_use.is_some());
                 if let Some(steps) = steps {
@@ -239,7 +240,7 @@ impl<'a> Master<'a> {
                         _ => What::Leak { text },
                     }
                 }
-                Event::Activity { messages, shape, disk_use } => {
+                Event::Activity { messages, shape, disk_use, .. } => {
                     let receivers = messages.iter().map(|&(receiver, _)| receiver).collect();
                     What::Activity { receivers, shape, is_using_disk: disk_use.is_some() }
                 }

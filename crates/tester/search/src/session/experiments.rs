@@ -4,11 +4,13 @@
 //! on one thread, which owns those snapshots, so their number does not depend on the machine.
 
 use indicatif::ProgressBar;
+use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 
 use super::{Recorded, Session};
-use crate::case::Case;
+use crate::case::{Case, Numbers};
 use crate::cause::Cause;
+use crate::exact::exact_seconds;
 use crate::progress::progress_bar;
 use crate::recording::{Explanation, Recording};
 use crate::subject::Subject;
@@ -62,6 +64,24 @@ impl<S: Subject> Session<'_, S> {
         Experiments::new(self, judge, if self.settings.shrink_limit.is_zero() { 0 } else { RUNS_MAX })
     }
 
+    /// Explains a failure only by leaving out its last fault, for a subject that cannot move it.
+    pub fn explain_by_omission(
+        &self,
+        failed: &Recorded<S>,
+    ) -> anyhow::Result<Option<Explanation<S::Evidence>>> {
+        let Some((&(number, at), earlier)) = failed.happened.faults.split_last() else { return Ok(None) };
+        let (mut without, mut experiments) = (failed.case.clone(), self.experiments(failed));
+        without.selection.faults = Some(Numbers::of(&earlier.iter().map(|it| it.0).collect::<Vec<_>>()));
+        let passing = experiments.run(&without)?.filter(|it| it.answer == Answer::Passes);
+        let at = exact_seconds(at.since(Time::ZERO));
+        let cause = Cause {
+            conditions: vec!["The run passes without it.".to_owned()],
+            moment: Some(at.clone()),
+            ..Cause::new(format!("the failure needs fault {number}, which began at {at} s"))
+        };
+        Ok(passing.map(|it| experiments.conclude(cause, Some(it.run))))
+    }
+
     /// Experiments on which a verdict rests, so that no flag takes their budget away. The caller judges them.
     pub fn experiments_for_verdict(&self, runs_max: u32) -> Experiments<'_, S> {
         let bar = progress_bar("ranking the failures", 0, 0);
@@ -95,6 +115,11 @@ impl<'a, S: Subject> Experiments<'a, S> {
     #[must_use]
     pub fn within(self, runs_max: u32) -> Self {
         Self { runs_max: if self.runs_max == 0 { 0 } else { runs_max }, ..self }
+    }
+
+    /// Allows so many further runs, however many are left.
+    pub fn extend(&mut self, runs: u32) {
+        self.runs_max = self.runs_max.saturating_add(runs);
     }
 
     pub fn runs_left(&self) -> u32 {

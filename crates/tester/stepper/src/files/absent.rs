@@ -139,6 +139,16 @@ impl Files {
     }
 
     /// Cannot be called.
+    pub fn unsynced(&self) -> Vec<u64> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn sync_file(&self, _: u64) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn has_spared(&self) -> Option<bool> {
         match self.0 {}
     }

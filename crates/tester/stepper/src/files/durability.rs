@@ -231,6 +231,11 @@ impl FileSystem {
         self.disk.update(*inode, |cache| cache.fail_sync(&pages_of(range))) == Some(true)
     }
 
+    pub(super) fn unsynced(&self) -> impl Iterator<Item = Ino> {
+        let dirty = self.disk.caches.iter().filter(|(_, it)| it.cache.bytes() > 0);
+        dirty.map(|(&inode, _)| inode).filter(|&inode| !self.is_deleted(inode))
+    }
+
     /// Takes the files as they are for the contents of the disk.
     pub(super) fn assume_durable(&mut self) {
         self.disk.commit();

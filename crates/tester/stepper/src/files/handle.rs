@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
 use super::contents::Change;
-use super::durability::Scope;
+use super::durability::{Scope, WHOLE};
 use super::folder::Order;
 use super::inode::{Content, Kind};
 use super::names::Entry;
@@ -179,6 +179,18 @@ impl Files {
     /// Makes all changes durable, except those whose sync has failed.
     pub fn sync(&self) {
         self.table().sync_now(&Scope::Everything);
+    }
+
+    /// The [numbers](crate::DiskUse::file) of the files with contents that are not durable.
+    pub fn unsynced(&self) -> Vec<u64> {
+        self.table().unsynced().map(|inode| inode.0).collect()
+    }
+
+    /// Does what `fsync` does, if the file is one of [`Files::unsynced`].
+    pub fn sync_file(&self, number: u64) {
+        if self.unsynced().contains(&number) {
+            self.table().sync_now(&Scope::File { inode: Ino(number), range: WHOLE, is_data_only: false });
+        }
     }
 
     /// Undoes some or all of the changes that are not durable at this virtual time, and describes them. The

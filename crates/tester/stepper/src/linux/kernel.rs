@@ -63,7 +63,7 @@ pub(super) mod threads;
 pub(super) mod timers;
 pub(super) mod trace_error;
 mod vdso;
-mod waits;
+pub(super) mod waits;
 pub(super) mod watchdog;
 
 use std::io;

@@ -97,6 +97,7 @@ impl Stepper {
             || self.kernel.observers.need_every_call(self.kernel.threads())
             || self.kernel.task().spin.is_some()
             || self.kernel.progress.is_any_parked
+            || self.kernel.progress.awaited_send.is_some()
         {
             self.kernel.shared.context_address.set(0);
         } else {

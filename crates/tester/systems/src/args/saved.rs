@@ -46,16 +46,17 @@ impl SavedArgs {
 }
 
 /// The flags that cannot go with `--saved`.
-const OTHER_RUNS: [&str; 10] = [
+const OTHER_RUNS: [&str; 11] = [
     "init",
     "merge",
     "seed",
     "seeds",
     "shard",
-    "shrink_limit",
     "only_requests",
     "only_faults",
     "crash_point",
+    "fault",
+    "reseed",
     "for_grader",
 ];
 

@@ -33,7 +33,8 @@ impl Outcome {
             (gap.to_string(), String::new())
         } else if let Some(shown) = self.shown.as_ref().filter(|shown| shown.seed == *seed) {
             let finding = shown.findings.first().map_or("the run is inconclusive", String::as_str);
-            (finding.to_owned(), shown.text.clone())
+            let cause = shown.cause.as_ref().map(|it| format!("Cause: {}\n", it.sentence));
+            (cause.unwrap_or_default() + finding, shown.text.clone())
         } else {
             ("replay the seed for its report".to_owned(), replay.clone().unwrap_or_default())
         };

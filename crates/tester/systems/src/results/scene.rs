@@ -8,11 +8,13 @@ use ovid_agent::time::Time;
 use ovid_checkers::history::{JepsenOperation, Validity};
 use ovid_cluster::hosts::CLIENTS;
 use ovid_cluster::{Sign, Signs};
+use ovid_engine::Moment;
 use ovid_maelstrom::run::Run;
 use ovid_maelstrom::workload::Timed;
-use ovid_search::Report;
+use ovid_search::{Cause, Report};
 use ovid_trace::{Event, What};
 
+use crate::faults;
 use crate::file::System;
 
 /// A run that has ended.
@@ -31,8 +33,8 @@ struct Mark {
 }
 
 impl Scene<'_> {
-    /// Adds the notes for the evidence and for the ending, which docs/build/trace-format.md describes.
-    pub(super) fn mark(&mut self, report: &Report, explanation: &str) {
+    /// Adds the notes for the evidence, the ending and the cause, which docs/build/trace-format.md describes.
+    pub(super) fn mark(&mut self, report: &Report, cause: Option<&Cause>, explanation: &str) {
         if report.validity == Validity::Valid {
             if let Some(mark) = self.signs.retry.as_ref().and_then(|sign| self.locate(sign)) {
                 self.insert(&mark, format!("retried: {}", mark.text));
@@ -56,6 +58,13 @@ impl Scene<'_> {
         let first = evidence.first().into_iter().chain(&others).min_by_key(|mark| mark.at_ns).unwrap_or(&end);
         let ending = if is_invalid { "failed" } else { "undecided" };
         self.insert(first, format!("{ending}: {}\n{explanation}", first.text));
+        self.mark_cause(cause);
+    }
+
+    fn mark_cause(&mut self, cause: Option<&Cause>) {
+        if let Some(note) = cause.and_then(|it| note_on(self.system, it, &it.sentence)) {
+            self.events.insert(self.events.partition_point(|event| event.at_ns <= note.at_ns), note);
+        }
     }
 
     fn insert(&mut self, mark: &Mark, text: String) {
@@ -150,6 +159,18 @@ impl Scene<'_> {
         // The trace has microseconds.
         Mark { at_ns: at_ns - at_ns % 1000, row: self.system.layout.name_in_trace(host), text }
     }
+}
+
+/// The note `cause:` at the moment of a cause, if it has one.
+pub(super) fn note_on(system: &System, cause: &Cause, text: &str) -> Option<Event> {
+    let moment: Moment = cause.moment.as_ref()?.parse().ok()?;
+    let host = moment.host().and_then(|name| faults::host_named(system, name).ok());
+    let server = host.map_or("master".to_owned(), |host| system.layout.name_in_trace(host));
+    Some(Event {
+        at_ns: moment.time()?.as_nanos(),
+        server,
+        what: What::Note { text: format!("cause: {text}") },
+    })
 }
 
 /// As the runners of Go and Rust do.

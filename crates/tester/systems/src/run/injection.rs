@@ -2,6 +2,7 @@
 //! but a long one end by the time limit.
 
 mod chosen;
+mod exact;
 mod triggered;
 
 use std::sync::Arc;
@@ -11,10 +12,11 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_cluster::hosts::{self, CHECKER};
 use ovid_cluster::{Cluster, FOREVER, Fault, Kind};
-use ovid_search::CrashPoint;
+use ovid_search::{CrashPoint, Exact};
 
 use super::Tester;
 use crate::attempt::Attempt;
+use crate::exact::ExactFault;
 use crate::watchers::aim::Aim;
 use crate::watchers::countdowns::{Countdown, Counted};
 use crate::watchers::gaps::Survey;
@@ -29,6 +31,8 @@ pub(super) struct Schedule {
     pub(super) crash_points: Vec<CrashPoint>,
     /// Replaces the planned faults, other than skewed clocks.
     pub(super) attempt: Option<Arc<Attempt>>,
+    /// Its faults also replace the planned ones.
+    pub(super) exact: (Exact, Vec<ExactFault>),
     /// Whether the run only looks for a failure, and is not shown if it has none.
     pub(super) is_one_of_many: bool,
 }
@@ -40,6 +44,7 @@ impl Tester<'_> {
     /// Injects the other faults, and then waits until the servers are ready again.
     pub(super) async fn inject_all(self, schedule: Schedule) -> anyhow::Result<()> {
         let limit = self.now() + schedule.time_limit;
+        self.begin_experiment(&schedule.exact.0);
         let long = match schedule.attempt.clone() {
             Some(attempt) => self.follow_triggers(&attempt, limit).await,
             None => self.follow_plan(schedule, limit).await?,
@@ -57,6 +62,9 @@ impl Tester<'_> {
         // A failure always gets a run of its own before it is saved.
         self.watchers().trail = (!schedule.is_one_of_many)
             .then(|| Trail::new(self.system.redaction.clone(), [].into_iter().collect()));
+        if !schedule.is_one_of_many && !self.system.faults().is_empty() {
+            self.watchers().calls.get_or_insert_default();
+        }
         let (origin, first) = (self.now(), Duration::from_micros(schedule.first_us));
         let (mut long, mut lead, mut lag) = (None, Duration::ZERO, Duration::ZERO);
         let points = &schedule.crash_points;
@@ -70,7 +78,7 @@ impl Tester<'_> {
         // come earlier once it has sent some number of messages.
         let (drivers, mut rng) = (self.system.test.drivers(self.seed), Rng::new(self.seed ^ 1 << 61));
         let suites: Vec<_> = (CHECKER + 1..).zip(drivers).filter(|(_, driver)| driver.is_suite()).collect();
-        if let Some(&(host, _)) = rng.pick(&suites) {
+        if let Some(&(host, _)) = rng.pick(&suites).filter(|_| schedule.exact.1.is_empty()) {
             let most = 1 << rng.between(3..=10);
             self.count_down(0, (host, rng.between(1..=most), Counted::Activity), origin + first).await;
             lead = (origin + first).since(self.now().min(origin + first));
@@ -79,6 +87,9 @@ impl Tester<'_> {
         let has_faults = !self.system.faults().is_empty();
         let aim = Aim::new(self.now(), self.system.fault_interval, rng);
         self.watchers().aim = has_faults.then_some(aim);
+        if !schedule.exact.1.is_empty() {
+            return self.inject_exact(schedule.exact.1, limit).await.map(|()| None);
+        }
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
             let [start, due] = [fault.at_us - fault.gap_us, fault.at_us]
                 .map(|at_us| origin + lag + Duration::from_micros(at_us).saturating_sub(lead));

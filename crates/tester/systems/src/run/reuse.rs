@@ -106,6 +106,7 @@ fn is_start_needed_again(system: &System, case: &Case) -> bool {
     let seeds = paces::seeds_of_start(system, case.seed);
     let is_variation = case.steering.is_some()
         || !case.crash_points.is_empty()
+        || case.exact.probes.is_some()
         || case.selection.requests.is_some()
         || case.selection.faults.is_some() && !case.selection.omits_all_faults();
     seeds.end.wrapping_sub(seeds.start) > 1 || is_variation

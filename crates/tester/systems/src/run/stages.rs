@@ -21,6 +21,7 @@ use super::injection::Schedule;
 use super::{Recording, Tester, reuse, verdict, workload};
 use crate::attempt::Attempt;
 use crate::evidence::{Evidence, Traffic};
+use crate::exact::ExactFault;
 use crate::file::System;
 use crate::{faults, paces};
 
@@ -128,6 +129,8 @@ impl<'a> Stages<'a> {
         let first_us = times.min().unwrap_or(0);
         faults.retain(|fault| case.selection.keeps_fault(fault.number));
         let skews: Vec<_> = faults.iter().filter(|fault| fault.kind == Kind::ClockSkew).cloned().collect();
+        let first_number = skews.last().map_or(1, |it| it.number + 1);
+        let exact_faults = ExactFault::read_all(system, case.seed, &case.exact.faults, first_number)?;
         let cluster = reuse::cluster(system, trial, &skews).context("cannot prepare the servers' hosts")?;
         let is_restored = cluster.engine.is_repeating();
         let executor = Executor::new(cluster);
@@ -135,7 +138,9 @@ impl<'a> Stages<'a> {
         tester.skew_clocks(&skews);
         tester.spawn(tester.clone().boot());
         let (crash_points, is_one_of_many) = (case.kept_crash_points().to_vec(), trial.has_successors);
-        let schedule = Schedule { faults, first_us, time_limit, crash_points, attempt, is_one_of_many };
+        let exact = (case.exact.clone(), exact_faults);
+        let schedule =
+            Schedule { faults, first_us, time_limit, crash_points, attempt, exact, is_one_of_many };
         Ok(Self {
             system,
             executor,
@@ -386,6 +391,7 @@ impl<'a> Stages<'a> {
         let run = self.workload.as_ref();
         evidence.count_traffic(&run.map(Run::present).unwrap_or_default(), &self.marks);
         evidence.add(self.system, seen, &mut self.tester.log(), &self.marks);
+        evidence.calls = self.tester.watchers().calls.take().unwrap_or_default().into();
         evidence.trail = self.tester.watchers().trail.take().unwrap_or_default().into();
         if let Some(reads) = run.and_then(Run::final_reads) {
             (evidence.final_rounds, evidence.final_seconds) = (reads.rounds, reads.took.as_secs_f64());

@@ -114,6 +114,7 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
         hold_point: None,
         takes_stacks: false,
         crash_points: Vec::new(),
+        exact: ovid_search::Exact::default(),
         steering: Some(Arc::new(attempt)),
     }
 }

@@ -10,11 +10,10 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use ovid_agent::sorted::SortedSet;
-use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
+use ovid_agent::text::printable;
 use ovid_cluster::{Fault, Kind, SECONDS_MAX, micros};
 use ovid_engine::links::Cut;
-use ovid_search::{Case, Machine, RunHash, Selection};
+use ovid_search::{Case, Cause, Machine, RunHash, Selection};
 use ovid_shell::unknown;
 
 use super::failure::{Failure, Owner, numbered};
@@ -29,14 +28,24 @@ use crate::watchers::label::{Label, VERBS};
 use crate::watchers::trail::{FAULTS_MAX, STEPS_MAX};
 use crate::watchers::trigger::Trigger;
 
-pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) -> String {
+pub(super) fn write(
+    system: &System,
+    failure: &Failure,
+    cause: Option<&Cause>,
+    is_provisional: bool,
+) -> String {
     // A file has the lowest version that has its keys, so that colleagues with an earlier ovid can read it.
     let is_swept =
         !failure.case.crash_points.is_empty() || failure.faults.iter().any(|it| it.fault.withheld > 0);
     let has_machine = failure.case.machine != Machine::first();
     let versions = [(4, has_machine), (3, is_swept || failure.seeds > 0), (2, !failure.sequel.is_empty())];
     let version = versions.into_iter().find(|&(_, is_needed)| is_needed).map_or(1, |(version, _)| version);
-    let mut lines = vec![HEADER.to_owned(), format!("version = {version}")];
+    let mut lines = vec![HEADER.to_owned()];
+    if let Some(cause) = cause {
+        let text = printable(&system.redaction.text(&cause.to_string()), "\n").into_owned();
+        lines.extend(text.lines().map(|line| format!("# {line}")));
+    }
+    lines.push(format!("version = {version}"));
     lines.push(match &failure.owner {
         Owner::System(name) => format!("system = {}", string(name)),
         Owner::Command(line) => format!("command = {}", string(line)),
@@ -112,6 +121,7 @@ pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failur
         takes_stacks: false,
         machine: optional::<Machine>(&run, "machine")?.unwrap_or_default().or(Machine::first()),
         crash_points: items(&run, "crash-point").map(parsed).collect::<Result<_, _>>()?,
+        exact: ovid_search::Exact::default(),
         steering: None,
     };
     let mut faults = Vec::<SavedFault>::new();
@@ -229,20 +239,7 @@ fn read_fault(system: &System, seed: u64, table: &Table<'_>) -> Result<SavedFaul
 
 fn read_victims(system: &System, kind: Kind, targets: &[u32], item: Item<'_>) -> Result<Vec<u32>, Mistake> {
     let victims = item.list().into_iter().map(|it| host(system, it)).collect::<Result<Vec<_>, _>>()?;
-    if let Some(&spared) = victims.iter().find(|host| !targets.contains(host)) {
-        return Err(item.mistake(format!("the system does not allow this fault on {}", system.name(spared))));
-    }
-    if kind == Kind::Quorum && victims.len() < targets.len() {
-        return Err(item.mistake("a quorum schedule has all servers that allow it as its victims"));
-    }
-    let most = match kind {
-        Kind::ClockSkew | Kind::Quorum => targets.len(),
-        _ if kind.destroys_data() || matches!(kind, Kind::Custom(_)) => 1,
-        _ => system.victims_max,
-    };
-    if !(1..=most).contains(&victims.len()) || SortedSet::from_iter(&victims).len() < victims.len() {
-        return Err(item.mistake(format!("the system allows this fault 1 to {most} different victims")));
-    }
+    faults::check_victims(system, kind, targets, &victims).map_err(|why| item.mistake(why))?;
     Ok(victims)
 }
 
@@ -256,7 +253,7 @@ fn read_links(
     for item in list.list() {
         let [from, to] = item.list()[..] else { return Err(item.mistake("a link is a list of two hosts")) };
         let (from, to) = (host(system, from)?, host(system, to)?);
-        if from == to || [from, to].iter().all(|&it| hosts::is_server(it) && !targets.contains(&it)) {
+        if !faults::may_cut(targets, (from, to)) {
             return Err(item.mistake(format!("the system does not allow this fault on {}", item.spelling())));
         }
         cuts.push((from, to));
@@ -288,11 +285,7 @@ fn read_trigger(system: &System, table: &Table<'_>) -> Result<Trigger, Mistake> 
 }
 
 fn host(system: &System, item: Item<'_>) -> Result<u32, Mistake> {
-    let clients = system.servers.iter().filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id);
-    let drivers = (CHECKER + 1..).take(system.test.drivers_max());
-    let (mut all, name) = (system.servers.iter().map(|it| it.id).chain(clients).chain(drivers), item.text()?);
-    all.find(|&host| system.name(host) == name)
-        .ok_or_else(|| item.mistake(format!("the system has no host `{name}`")))
+    faults::host_named(system, item.text()?).map_err(|why| item.mistake(why))
 }
 
 fn required<'a>(table: &Table<'a>, key: &str) -> Result<Item<'a>, Mistake> {

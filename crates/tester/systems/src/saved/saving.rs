@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ovid_checkers::history::Validity;
+use ovid_search::Cause;
 
 use super::search::{may_lack_data, refine};
 use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode, sequel};
@@ -19,7 +20,8 @@ pub(crate) fn shrink_and_save(
     checks: &[Check],
 ) -> anyhow::Result<Vec<String>> {
     if mode(args) != Mode::On || !is_search(args) && session.settings.shrink_limit.is_zero() {
-        return shrink_and_explain(args, session, (recording, repeated));
+        let lines = shrink_and_explain(args, session, (recording, repeated))?;
+        return causes::explain_faults(args, session, (recording, repeated)).map(|()| lines);
     }
     let trail = Arc::clone(&repeated.as_ref().unwrap_or(recording).evidence.trail);
     let describe = |rerun: Option<&Recording>| {
@@ -42,7 +44,9 @@ pub(crate) fn shrink_and_save(
         shrunk.case = original.case.clone();
         shrunk.hash = original.hash.clone();
     }
-    let line = save(args, session, (original, shrunk), checks);
+    causes::explain_faults(args, session, (recording, repeated))?;
+    let cause = recording.explanation.as_ref().map(|it| &it.cause);
+    let line = save(args, session, (original, shrunk), cause, checks);
     lines.push(line.unwrap_or_else(|error| format!("The failure is NOT SAVED: {error:#}.")));
     Ok(lines)
 }
@@ -61,6 +65,7 @@ fn save(
     args: &SystemArgs,
     session: &Session<'_>,
     (original, shrunk): (Failure, Option<Failure>),
+    cause: Option<&Cause>,
     checks: &[Check],
 ) -> anyhow::Result<String> {
     let known = |path: &Path| format!("This failure is already saved as {}.", path.display());
@@ -84,7 +89,7 @@ fn save(
     if path.exists() {
         return Ok(known(&path));
     }
-    let text = format::write(session.subject, &failure, args.saved.mode.is_none());
+    let text = format::write(session.subject, &failure, cause, args.saved.mode.is_none());
     if let Err(error) = folder::write(&path, &text) {
         let copy = args.store.join(FOLDER).join(path.file_name().unwrap_or_default());
         folder::write(&copy, &text)?;

@@ -76,7 +76,14 @@ mod tests {
     }
 
     fn sending(guests: &[u32]) -> Action<'_> {
-        Action::Activity(Activity { messages: &[], disk_use: None, shape: 0, previous_shape: 0, guests })
+        Action::Activity(Activity {
+            messages: &[],
+            disk_use: None,
+            began: ovid_engine::Position::default(),
+            shape: 0,
+            previous_shape: 0,
+            guests,
+        })
     }
 
     #[test]

@@ -349,7 +349,14 @@ mod tests {
         for (place, (host, to, text)) in (0..).zip(steps) {
             let (at, messages) =
                 (Time::ZERO + Duration::from_millis(10 * number + place), &[(to, text.into())]);
-            let activity = Activity { messages, disk_use: None, shape: 0, previous_shape: 0, guests: &[] };
+            let activity = Activity {
+                messages,
+                disk_use: None,
+                began: ovid_engine::Position::new(at),
+                shape: 0,
+                previous_shape: 0,
+                guests: &[],
+            };
             survey.observe(&Step { at, now: at, host, action: Action::Activity(activity), is_intact: true });
         }
     }

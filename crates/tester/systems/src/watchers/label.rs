@@ -11,7 +11,7 @@ pub(crate) struct Label {
 
 impl Label {
     /// Numbers are left out, and so are words with digits inside, which are mostly identifiers.
-    pub(super) fn new(verb: &str, data: &[u8], bytes: u64) -> Self {
+    pub(crate) fn new(verb: &str, data: &[u8], bytes: u64) -> Self {
         // The letters in compressed or encrypted data are chance, as are short words in other binary data.
         let is_binary = data.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
         let is_noise = is_binary && 4 * data.iter().filter(|byte| !byte.is_ascii()).count() > data.len();

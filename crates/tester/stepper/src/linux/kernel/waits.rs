@@ -22,6 +22,39 @@ pub(crate) struct Progress {
     pub(crate) latest_epoll: i32,
     /// See [`Step::ending_go_test`](crate::Step::ending_go_test).
     pub(crate) ending_go_test: Option<i32>,
+    /// The id of the thread that has last used the disk, or has reached the awaited send.
+    pub(crate) caller: Option<i32>,
+    pub(crate) awaited_send: Option<AwaitedSend>,
+}
+
+/// A message before which the step ends.
+#[derive(Clone, Copy)]
+pub(crate) struct AwaitedSend {
+    start: [u8; Self::BYTES],
+    length: usize,
+    /// How many such messages may still pass.
+    earlier: usize,
+}
+
+impl AwaitedSend {
+    pub(crate) const BYTES: usize = 160;
+
+    pub(crate) fn new(bytes: &[u8], earlier: usize) -> Self {
+        let (mut start, length) = ([0; Self::BYTES], bytes.len().min(Self::BYTES));
+        start[..length].copy_from_slice(&bytes[..length]);
+        Self { start, length, earlier }
+    }
+
+    /// Call this with the data of each send. A message may consist of several.
+    pub(crate) fn is_reached(&mut self, bytes: &[u8]) -> bool {
+        let common = bytes.len().min(self.length);
+        if common == 0 || bytes[..common] != self.start[..common] {
+            return false;
+        }
+        let is_reached = self.earlier == 0;
+        self.earlier = self.earlier.saturating_sub(1);
+        is_reached
+    }
 }
 
 impl Kernel {

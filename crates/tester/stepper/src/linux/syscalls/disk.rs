@@ -250,13 +250,14 @@ impl Syscall<'_> {
         }
         let inode = if let &Scope::File { inode, .. } = scope { Some(inode) } else { None };
         self.kernel.storage.activity.disk_use = Some(self.disk_use("sync", inode, 0));
+        self.kernel.progress.caller = Some(self.kernel.task().id);
         let barrier = self.kernel.storage.files.table().begin_sync(scope);
         Ok((barrier, self.kernel.storage.sync_duration_ns(&self.kernel.shared.schedule)))
     }
 
     pub(super) fn disk_use(&self, verb: &'static str, inode: Option<Ino>, bytes: u64) -> DiskUse {
         let name = inode.and_then(|inode| self.kernel.storage.files.table().name_of(inode));
-        DiskUse { verb, name: name.unwrap_or_default(), bytes }
+        DiskUse { verb, name: name.unwrap_or_default(), bytes, file: inode.map(|it| it.0) }
     }
 
     pub(super) fn stall_before_change(&mut self, describe: impl FnOnce(&Self) -> DiskUse) -> Option<Action> {
@@ -264,6 +265,7 @@ impl Syscall<'_> {
             return None;
         }
         self.kernel.storage.activity.disk_use = Some(describe(self));
+        self.kernel.progress.caller = Some(self.kernel.task().id);
         self.kernel.shared.stall(CHANGE_NS);
         Some(Action::Yield)
     }

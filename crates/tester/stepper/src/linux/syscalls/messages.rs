@@ -18,6 +18,7 @@ use crate::linux::kernel::network_stack::Target;
 use crate::linux::kernel::open_files::Socket;
 use crate::linux::kernel::signals::{Info, RESTART};
 use crate::linux::kernel::threads::{Until, Wake};
+use crate::linux::kernel::waits::AwaitedSend;
 use crate::net::{Protocol, READ_HANGUP};
 use crate::shared::clock::TICK_NS;
 
@@ -54,6 +55,19 @@ impl Syscall<'_> {
             (_, Wake::Signal) if has_timeout => Err(Errno(libc::EINTR)),
             (_, Wake::Signal) => Err(RESTART),
         }
+    }
+
+    /// Ends the step if this is the send that [`Stepper::step_to_call`](crate::Stepper::step_to_call) awaits.
+    pub(super) fn stalls_before_send(&mut self, transfer: &Transfer<'_>) -> bool {
+        let Some(awaited) = &mut self.kernel.progress.awaited_send else { return false };
+        if !transfer.gather(AwaitedSend::BYTES).is_ok_and(|bytes| awaited.is_reached(&bytes)) {
+            return false;
+        }
+        let caller = Some(self.kernel.task().id);
+        let progress = &mut self.kernel.progress;
+        (progress.awaited_send, progress.caller, progress.step_end_ns) = (None, caller, 0);
+        self.kernel.shared.stall(TICK_NS..2 * TICK_NS);
+        true
     }
 
     pub(super) fn send(

@@ -247,7 +247,7 @@ fn describe_change(call: &Call, request: &Request) -> DiskUse {
         _ => ("change", None),
     };
     let name = path.as_ref().and_then(|path| path.rsplit(|&byte| byte == b'/').next());
-    DiskUse { verb, name: name.unwrap_or_default().to_vec(), bytes: 0 }
+    DiskUse { verb, name: name.unwrap_or_default().to_vec(), bytes: 0, file: None }
 }
 
 /// Whether the call's descriptor has `O_PATH`. Its link in /proc then permits nothing.

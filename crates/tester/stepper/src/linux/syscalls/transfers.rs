@@ -96,6 +96,9 @@ impl Syscall<'_> {
             return Ok(Action::Return(length as i64));
         }
         if let Some(socket) = self.socket_of(transfer.fd) {
+            if self.stalls_before_send(transfer) {
+                return Ok(Action::Yield);
+            }
             return self.send(transfer, socket, 0);
         } else if let Some(channel) = self.channel_of(transfer.fd) {
             return self.write_channel(transfer, channel, 0);

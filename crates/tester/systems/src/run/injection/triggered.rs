@@ -41,6 +41,7 @@ impl Tester<'_> {
         if attempt.faults.is_empty() {
             return None;
         }
+        self.watchers().calls.get_or_insert_default();
         // With these two, the run watches its steps, and knows who has acknowledged the last write.
         self.watchers().aim = Some(Aim::new(self.now(), system.fault_interval, rng.fork()));
         self.watchers().survey = Some(Survey::new(system, self.seed, self.now(), &[]));

@@ -1,0 +1,211 @@
+//! A fault that leaves nothing to the seed, as `--fault` names it. An experiment changes one of its fields.
+//!
+//! It is written as `KIND,HOSTS,at=SECONDS`, followed by whatever else is not the default. `+` separates
+//! hosts, and a link is `FROM/TO`.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use ovid_agent::text::listed;
+use ovid_agent::time::Time;
+use ovid_cluster::{Fault, Kind, micros};
+use ovid_engine::Position;
+use ovid_engine::links::Cut;
+use ovid_search::{exact_seconds, parse_seconds};
+
+use crate::faults;
+use crate::file::System;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ExactFault {
+    pub(crate) start: Position,
+    pub(crate) fault: Fault,
+    /// Whether a minority restarts late.
+    pub(crate) is_staggered: bool,
+    /// What becomes durable just before a power loss.
+    pub(crate) synced: Synced,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Synced {
+    /// These files of the first victim, by their [numbers](ovid_engine::DiskUse::file).
+    Files(Vec<u64>),
+    Everything,
+}
+
+impl ExactFault {
+    pub(crate) fn new(start: Position, fault: Fault, is_staggered: bool) -> Self {
+        Self { start, fault, is_staggered, synced: Synced::Files(Vec::new()) }
+    }
+
+    pub(crate) fn duration(&self) -> Duration {
+        Duration::from_micros(self.fault.duration_us)
+    }
+
+    pub(crate) fn flag(&self, system: &System) -> String {
+        let Self { start, fault, is_staggered, synced } = self;
+        let (kind, name) = (fault.kind, |host| system.name(host));
+        let hosts = if kind.cuts_links() {
+            joined(fault.links().map(|(from, to)| format!("{}/{}", name(from), name(to))))
+        } else {
+            joined(fault.victims.iter().copied().map(name))
+        };
+        let has_choices = matches!(kind, Kind::Corrupt | Kind::Truncate | Kind::SyncError | Kind::Quorum);
+        let words = [
+            Some(format!(
+                "{},{hosts},at={}",
+                system.fault_name(kind),
+                exact_seconds(start.at.since(Time::ZERO))
+            )),
+            (start.steps > 0).then(|| format!("steps={}", start.steps)),
+            (fault.duration_us > 0).then(|| format!("for={}", exact_seconds(self.duration()))),
+            kind.has_amounts().then(|| format!("ms={}", joined(&fault.amounts_ms))),
+            kind.hits_datagrams().then(|| format!("percent={}", fault.percent)),
+            has_choices.then(|| format!("seed={}", fault.seed)),
+            (fault.withheld > 0).then(|| format!("withheld={}", fault.withheld)),
+            (fault.cut == Cut::Reject).then(|| "refuses".to_owned()),
+            is_staggered.then(|| "staggered".to_owned()),
+            (fault.takes_all && kind == Kind::PowerLoss).then(|| "total".to_owned()),
+            match synced {
+                Synced::Files(files) => (!files.is_empty()).then(|| format!("synced={}", joined(files))),
+                Synced::Everything => Some("synced=all".to_owned()),
+            },
+        ];
+        words.into_iter().flatten().collect::<Vec<_>>().join(",")
+    }
+
+    /// Numbers the faults from `first` on, and checks that the system allows them.
+    pub(crate) fn read_all(
+        system: &System,
+        seed: u64,
+        flags: &[String],
+        first: u64,
+    ) -> anyhow::Result<Vec<Self>> {
+        let read = |flag: &String| Self::read(system, seed, flag).with_context(|| format!("--fault {flag}"));
+        let mut all = flags.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+        let destructive = all.iter().filter(|it| it.fault.kind.destroys_data());
+        ensure!(destructive.count() <= 1, "--fault: a run has at most one fault that destroys data");
+        all.sort_by_key(|it| it.start);
+        (first..).zip(&mut all).for_each(|(number, it)| it.fault.number = number);
+        Ok(all)
+    }
+
+    fn read(system: &System, seed: u64, flag: &str) -> anyhow::Result<Self> {
+        let mut words = flag.split(',');
+        let (name, hosts) = words.next().zip(words.next()).context(EXPECTED)?;
+        let kind = system.faults().into_iter().find(|&kind| system.fault_name(kind) == name);
+        let kind = kind.with_context(|| format!("the system's `faults` do not include `{name}`"))?;
+        ensure!(
+            kind != Kind::ClockSkew,
+            "clocks are skewed before the servers start, so only a seed does that"
+        );
+        ensure!(words.clone().any(|word| word.starts_with("at=")), EXPECTED);
+        let mut exact = Self::new(Position::default(), Fault::empty(kind), false);
+        exact.read_hosts(system, &faults::targets(system, seed, kind), hosts)?;
+        for word in words {
+            exact.read_word(word).with_context(|| format!("`{word}` means nothing for this fault"))?;
+        }
+        let fault = &mut exact.fault;
+        ensure!(fault.amounts_ms.len() == fault.victims.len(), "`ms` needs a number for each victim");
+        ensure!(fault.duration_us <= micros(system.longest_fault), "it lasts longer than `longest-fault`");
+        let links = fault.links().map(|link| faults::describe_link(system, kind, link));
+        fault.text = fault.describe(system, &listed(links));
+        Ok(exact)
+    }
+
+    fn read_hosts(&mut self, system: &System, targets: &[u32], text: &str) -> anyhow::Result<()> {
+        let (kind, fault) = (self.fault.kind, &mut self.fault);
+        let host = |name| faults::host_named(system, name).map_err(|why| anyhow!(why));
+        if kind.cuts_links() {
+            for link in text.split('+') {
+                let Some((from, to)) = link.split_once('/') else { bail!("a link is written as FROM/TO") };
+                let (from, to) = (host(from)?, host(to)?);
+                ensure!(
+                    faults::may_cut(targets, (from, to)),
+                    "the system does not allow this fault on {link}"
+                );
+                fault.cuts.push((from, to));
+                fault.cuts.extend((kind == Kind::Partition).then_some((to, from)));
+            }
+        } else {
+            fault.victims = text.split('+').map(host).collect::<Result<_, _>>()?;
+            faults::check_victims(system, kind, targets, &fault.victims).map_err(|why| anyhow!(why))?;
+        }
+        fault.amounts_ms = vec![0; fault.victims.len()];
+        Ok(())
+    }
+
+    fn read_word(&mut self, word: &str) -> Option<()> {
+        let (kind, fault) = (self.fault.kind, &mut self.fault);
+        match word.split_once('=').unwrap_or((word, "")) {
+            ("at", seconds) => self.start.at = Time::ZERO + parse_seconds(seconds)?,
+            ("steps", count) => self.start.steps = count.parse().ok()?,
+            ("for", seconds) => fault.duration_us = micros(parse_seconds(seconds)?),
+            ("ms", amounts) if kind.has_amounts() => {
+                let amounts = amounts.split('+').map(|it| it.parse::<i32>().ok().map(i64::from));
+                fault.amounts_ms = amounts.collect::<Option<_>>()?;
+            }
+            ("percent", share) if kind.hits_datagrams() => {
+                fault.percent = share.parse().ok().filter(|&it| it <= 100)?;
+            }
+            ("seed", seed) => fault.seed = seed.parse().ok()?,
+            ("withheld", count) => fault.withheld = count.parse().ok()?,
+            ("refuses", "") if kind == Kind::Partition => fault.cut = Cut::Reject,
+            ("staggered", "") if matches!(kind, Kind::Kill | Kind::PowerLoss) => self.is_staggered = true,
+            ("total", "") if kind == Kind::PowerLoss => fault.takes_all = true,
+            ("synced", "all") if kind == Kind::PowerLoss => self.synced = Synced::Everything,
+            ("synced", files) if kind == Kind::PowerLoss => {
+                self.synced =
+                    Synced::Files(files.split('+').map(|it| it.parse().ok()).collect::<Option<_>>()?);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+fn joined(words: impl IntoIterator<Item: ToString>) -> String {
+    words.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join("+")
+}
+
+const EXPECTED: &str = "expected a fault as a failure prints it, such as pause,n1,at=1.682384,for=1.5";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(flag: &str) -> anyhow::Result<String> {
+        let source = "faults = ['partition', 'delay', 'power-loss']\n[[servers]]\nnames = ['a', 'b']\nrun = 'a'\n\
+                      [[servers]]\nname = 'db'\nrun = 'a'\nfaults = []\n[test]\nrun = 'b'";
+        let system = System::parse(source, "".as_ref()).unwrap();
+        Ok(ExactFault::read(&system, 1, flag)?.flag(&system))
+    }
+
+    #[test]
+    fn a_fault_is_read_as_it_is_written() {
+        for flag in [
+            "partition,a/b+a/db,at=1.5,for=0.000002,refuses",
+            "delay,b+a,at=2,for=1,ms=5+1024",
+            "power-loss,a+b,at=0.25,withheld=2,staggered,total,synced=7+9",
+            "power-loss,a,at=3,steps=1,synced=all",
+        ] {
+            assert_eq!(read(flag).unwrap(), flag);
+        }
+    }
+
+    #[test]
+    fn a_fault_that_the_system_does_not_allow_is_refused() {
+        for (flag, why) in [
+            ("kill,a,at=1", "do not include `kill`"),
+            ("power-loss,db,at=1", "does not allow this fault on db"),
+            ("power-loss,c,at=1", "no host `c`"),
+            ("power-loss,a", "expected a fault"),
+            ("power-loss,a,at=1,for=9999", "longest-fault"),
+            ("partition,a,at=1", "FROM/TO"),
+            ("delay,a+b,at=1,ms=5", "a number for each victim"),
+            ("delay,a,at=1,total", "`total` means nothing"),
+        ] {
+            assert!(read(flag).unwrap_err().to_string().contains(why), "{flag}");
+        }
+    }
+}

@@ -60,7 +60,9 @@ impl Syscall<'_> {
     /// Ends the step if this is the send that [`Stepper::step_to_call`](crate::Stepper::step_to_call) awaits.
     pub(super) fn stalls_before_send(&mut self, transfer: &Transfer<'_>) -> bool {
         let Some(awaited) = &mut self.kernel.progress.awaited_send else { return false };
-        if !transfer.gather(AwaitedSend::BYTES).is_ok_and(|bytes| awaited.is_reached(&bytes)) {
+        let start = Message::of(transfer, 0)
+            .and_then(|it| gather_from(transfer.call.tracee, &it.buffers, 0, AwaitedSend::BYTES));
+        if !start.is_ok_and(|bytes| awaited.is_reached(&bytes)) {
             return false;
         }
         let caller = Some(self.kernel.task().id);

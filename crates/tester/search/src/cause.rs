@@ -54,7 +54,8 @@ impl Line {
     /// A frame without the folder of its file.
     pub fn of(frame: &Frame) -> Self {
         let place = frame.place.rsplit('/').next().unwrap_or_default().to_owned();
-        Self { place, function: frame.function.clone() }
+        // Python names a nested function after those around it.
+        Self { place, function: frame.function.rsplit("<locals>.").next().unwrap_or_default().to_owned() }
     }
 
     /// The calls of a stack in the user's own code. Without any, those in its dependencies.

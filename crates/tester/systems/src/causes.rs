@@ -38,37 +38,53 @@ pub(crate) fn explain(
     Ok(())
 }
 
-/// Explains a failure that has faults, or no cause yet. It may replace the failure and its rerun by ones with narrower
-/// faults. A saved failure keeps the wider ones, which are more likely to outlast an edit.
-pub(crate) fn explain_faults(
+/// A failure with narrower faults and with their cause, and its rerun.
+pub(crate) struct Narrowed(Recording, Recording);
+
+impl Narrowed {
+    pub(crate) fn of(
+        args: &SystemArgs,
+        session: &Session<'_>,
+        (failed, repeated): (&Recording, Option<&Recording>),
+    ) -> anyhow::Result<Option<Self>> {
+        let is_wanted = failed.symptom.is_some() && is_wanted(args, session, (failed, repeated));
+        let Some(repeated) = repeated.filter(|_| is_wanted) else { return Ok(None) };
+        log::debug!("systems: narrowing the faults");
+        let Some(narrowed) = faults::explain(session, failed, repeated)? else { return Ok(None) };
+        let rerun = session.repeat(&narrowed.case)?;
+        log::debug!("systems: narrowed the faults");
+        if session.blame_snapshot(&narrowed, rerun.as_ref())? {
+            return Self::of(args, session, (failed, Some(repeated)));
+        }
+        Ok(rerun.filter(|it| it.hash == narrowed.hash).map(|rerun| Self(narrowed, rerun)))
+    }
+
+    pub(crate) fn has_holds(&self) -> bool {
+        self.0.threads.holds().next().is_some()
+    }
+}
+
+/// Replaces a failure and its rerun by the `narrowed` ones, unless it is a race. Without those, it gives a
+/// failure that has no cause yet the one that remains.
+pub(crate) fn conclude(
     args: &SystemArgs,
     session: &Session<'_>,
     (recording, repeated): (&mut Recording, &mut Option<Recording>),
+    narrowed: Option<Narrowed>,
 ) -> anyhow::Result<()> {
-    let has_faults = !recording.happened.faults.is_empty();
-    let is_open = recording.symptom.is_some() && (has_faults || recording.explanation.is_none());
-    let Some(rerun) =
-        repeated.as_ref().filter(|&it| is_open && is_wanted(args, session, (recording, Some(it))))
-    else {
-        return Ok(());
-    };
-    log::debug!("systems: explaining a failure");
-    let narrowed = faults::explain(session, recording, rerun)?;
-    // A failure that needs its holds even with an exact fault is a race.
-    let is_race = |it: &Recording| recording.explanation.is_some() && it.threads.holds().next().is_some();
-    if let Some(narrowed) = narrowed.filter(|it| !is_race(it)) {
-        let rerun = session.repeat(&narrowed.case)?;
-        if session.blame_snapshot(&narrowed, rerun.as_ref())? {
-            return explain_faults(args, session, (recording, repeated));
-        } else if rerun.as_ref().is_some_and(|it| it.hash == narrowed.hash) {
-            (*recording, *repeated) = (narrowed, rerun);
-        }
-    } else if !has_faults {
-        recording.explanation = schedule::explain(session, recording)?;
-    } else if recording.explanation.is_none() && recording.case.steering.is_none() {
-        recording.explanation = session.explain_by_omission(recording)?;
+    let is_open = recording.explanation.is_none() && recording.symptom.is_some();
+    if let Some(Narrowed(run, rerun)) = narrowed.filter(|_| is_open) {
+        (*recording, *repeated) = (run, Some(rerun));
+    } else if is_open
+        && recording.case.steering.is_none()
+        && is_wanted(args, session, (recording, repeated.as_ref()))
+    {
+        recording.explanation = if recording.happened.faults.is_empty() {
+            schedule::explain(session, recording)?
+        } else {
+            session.explain_by_omission(recording)?
+        };
     }
-    log::debug!("systems: explained a failure");
     Ok(())
 }
 

@@ -202,7 +202,8 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         }
     } else if let Some(saved::Recurrence { mut run, mut repeated, remark }) = recurrence {
         summaries.push(summarise(&run));
-        causes::explain_faults(args, session, (&mut run, &mut repeated))?;
+        let narrowed = causes::Narrowed::of(args, session, (&run, repeated.as_ref()))?;
+        causes::conclude(args, session, (&mut run, &mut repeated), narrowed)?;
         remarks.push(remark);
         runs = Some((run, repeated));
     }

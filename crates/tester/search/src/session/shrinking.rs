@@ -34,9 +34,25 @@ impl<S: Subject> Session<'_, S> {
         recording: &mut Recorded<S>,
         repeated: &mut Option<Recorded<S>>,
     ) -> anyhow::Result<Option<String>> {
+        self.shrink_unless(recording, repeated, |_, _| Ok(false))
+    }
+
+    /// Like [`Self::shrink`], but leaves the holds alone if the subject finds that the shrunk failure, of
+    /// which it also gets the rerun, `needs_no_hold`.
+    pub fn shrink_unless(
+        &self,
+        recording: &mut Recorded<S>,
+        repeated: &mut Option<Recorded<S>>,
+        needs_no_hold: impl FnOnce(&Recorded<S>, &Recorded<S>) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<Option<String>> {
         let summary = self.shrink_choices(recording, repeated)?;
-        let is_repeatable = repeated.as_ref().is_some_and(|it| it.hash == recording.hash);
-        if !is_repeatable || recording.symptom.is_none() || self.settings.shrink_limit.is_zero() {
+        let Some(rerun) = repeated.as_ref().filter(|it| it.hash == recording.hash) else {
+            return Ok(summary);
+        };
+        if recording.symptom.is_none()
+            || self.settings.shrink_limit.is_zero()
+            || needs_no_hold(recording, rerun)?
+        {
             return Ok(summary);
         }
         let sentences: Vec<_> = summary.into_iter().chain(self.explain_holds(recording, repeated)?).collect();

@@ -2,7 +2,7 @@
 //!
 //! The run without that fault lists the [`Gaps`]. The fault moves into the nearest one, and gets one victim,
 //! the shortest duration and the fewest lost writes with which the failure stays. It then moves to either side
-//! until the run passes. Earlier faults stay as they are, because moving one changes all that follows.
+//! until the run passes, unless it does harm by the calls that it hits. Earlier faults stay as they are, because moving one changes all that follows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,9 +58,14 @@ pub(super) fn explain(
         placed = inquiry.begin(faults, None)?;
     }
     let Some((gaps, gap)) = placed else { return Ok(None) };
-    inquiry.shorten()?;
-    if inquiry.narrow_loss(&gaps, gap)? {
-        inquiry.find_window(&gaps, gap)?;
+    if interrupts(inquiry.last.fault.kind) {
+        inquiry.shorten()?;
+        if inquiry.narrow_loss(&gaps, gap)? {
+            inquiry.find_window(&gaps, gap)?;
+        }
+    } else {
+        inquiry.postpone(&gaps, gap)?;
+        inquiry.shorten()?;
     }
     inquiry.conclude()
 }
@@ -183,7 +188,37 @@ impl Inquiry<'_, '_> {
             }
         }
         self.findings.harmless = harmless.as_ref().map(size_of);
-        self.findings.passing = harmless;
+        self.findings.passing = harmless.or(self.findings.passing.take());
+        Ok(())
+    }
+
+    /// Lets the fault begin as late as it can while its end stays, which finds the first call that it must hit.
+    fn postpone(&mut self, gaps: &Gaps, gap: usize) -> anyhow::Result<()> {
+        let (original, end) = (self.last.clone(), self.last.start.at + self.last.duration());
+        let later = |gap| {
+            let mut moved = gaps.moved(&original, gap).filter(|it| it.start.at < end)?;
+            moved.fault.duration_us = micros(end.since(moved.start.at));
+            Some(moved)
+        };
+        let count = if self.findings.is_at_call {
+            (gap + 1..).take_while(|&it| later(it).is_some()).count()
+        } else {
+            0
+        };
+        let (mut fails, mut beyond, mut passing) = (gap, gap + count + 1, None);
+        while beyond - fails > 1 {
+            // The fault often begins at the right call already.
+            let middle = if fails == gap { gap + 1 } else { fails.midpoint(beyond) };
+            let variant = later(middle).expect("it has been counted");
+            match self.try_variant(&variant)? {
+                Some(Answer::SameFailure) => fails = middle,
+                Some(answer) => (beyond, passing) = (middle, (answer == Answer::Passes).then_some(variant)),
+                None => break,
+            }
+        }
+        let passing = passing.filter(|_| beyond - fails == 1);
+        self.findings.before = Side { call: gaps.call(fails).cloned(), is_edge: passing.is_some() };
+        self.findings.passing = passing;
         Ok(())
     }
 
@@ -238,12 +273,9 @@ impl Inquiry<'_, '_> {
     }
 
     fn find_window(&mut self, gaps: &Gaps, gap: usize) -> anyhow::Result<()> {
-        let (mut after, mut before) = (None, None);
-        if interrupts(self.last.fault.kind) {
-            after = self.find_edge(gaps, gap, false)?;
-            let call = after.or(gap.checked_sub(1)).and_then(|it| gaps.call(it)).cloned();
-            self.findings.after = Side { call, is_edge: after.is_some() };
-        }
+        let (after, mut before) = (self.find_edge(gaps, gap, false)?, None);
+        let call = after.or(gap.checked_sub(1)).and_then(|it| gaps.call(it)).cloned();
+        self.findings.after = Side { call, is_edge: after.is_some() };
         if self.findings.is_at_call && !matches!(self.findings.loss, Some(Loss::File(_))) {
             before = self.find_edge(gaps, gap, true)?;
         }

@@ -25,11 +25,11 @@ impl<'a> Site<'a> {
     }
 
     /// The depth and the name of the innermost function that makes both calls, from different lines.
-    pub(super) fn fork(&self, other: &Self) -> Option<(usize, &'a str)> {
+    pub(super) fn fork(&self, other: &Self) -> Option<(usize, String)> {
         let depth = self.frames.iter().zip(&other.frames).position(|(one, other)| one != other)?;
         let [one, another] = [self, other].map(|it| it.frames[depth]);
         let is_shared = self.call.host == other.call.host && one.function == another.function;
-        is_shared.then_some((depth, &one.function))
+        is_shared.then(|| (depth, Line::of(one).function))
     }
 
     /// Its line is that at the depth of `fork`, or else the user's innermost one.
@@ -69,6 +69,7 @@ pub(super) fn action(system: &System, call: &Call) -> String {
             let name = if name.is_empty() { "a file or folder" } else { &name };
             match (disk_use.verb, usize::try_from(disk_use.bytes)) {
                 ("write", Ok(bytes @ 1..)) => format!("write {} to {name}", plural(bytes, "byte")),
+                ("rename", _) => format!("rename a file to {name}"),
                 (verb, _) => format!("{verb} {name}"),
             }
         }

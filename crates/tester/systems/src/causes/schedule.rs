@@ -20,8 +20,7 @@ pub(super) fn explain(
     session: &Session<'_>,
     failed: &Recording,
 ) -> anyhow::Result<Option<Explanation<Evidence>>> {
-    let is_plain = failed.case.steering.is_none() && failed.happened.faults.is_empty();
-    if !is_plain || session.subject.servers.is_empty() {
+    if session.subject.servers.is_empty() {
         return Ok(None);
     }
     let mut trials = Trials::new(session, failed);

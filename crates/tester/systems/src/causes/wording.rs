@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ovid_agent::text::{listed, plural};
 use ovid_agent::time::Time;
-use ovid_cluster::Kind;
+use ovid_cluster::{Kind, hosts};
 use ovid_engine::{Frame, Position};
 use ovid_search::{Cause, Place, exact_seconds};
 
@@ -72,13 +72,18 @@ impl<'a> Scene<'a> {
         let sites: Vec<_> =
             self.shown.iter().zip(stacks).map(|(it, stack)| (it.0, Site::new(it.1, stack))).collect();
         let site = |role| sites.iter().find(|it| it.0 == role).map(|it| &it.1);
-        let fork = site(Role::After).zip(site(Role::Before)).and_then(|(after, before)| after.fork(before));
-        // After a crash, the victim's own lines tell the story. Otherwise it is mostly how the other side reacts.
-        let shows_waiting =
-            !self.last.fault.kind.is_crash() || !site(Role::Before).is_some_and(Site::has_lines);
+        let request = self.call(Role::Waiting);
+        // A function that makes calls for two requests only dispatches them.
+        let is_one_task =
+            request.zip(self.call(Role::After)).is_none_or(|(request, after)| request.end < after.end);
+        let sides = site(Role::After).zip(site(Role::Before)).filter(|_| is_one_task);
+        let fork = sides.and_then(|(after, before)| after.fork(before));
+        // After a crash, the victim's own lines tell the story. Otherwise another server may react wrongly.
+        let shows_waiting = !site(Role::Before).is_some_and(Site::has_lines)
+            || !self.last.fault.kind.is_crash() && request.is_some_and(|it| hosts::is_server(it.host));
         let mut places = Vec::new();
         for ((role, site), (_, call)) in sites.iter().zip(&self.shown) {
-            let depth = fork.filter(|_| matches!(role, Role::After | Role::Before)).map(|it| it.0);
+            let depth = fork.as_ref().filter(|_| matches!(role, Role::After | Role::Before)).map(|it| it.0);
             let mut place = site.place(self.system, &self.label(*role), depth);
             if *role == Role::After && self.is_answered(call) {
                 place.action += ", which was answered";
@@ -93,7 +98,7 @@ impl<'a> Scene<'a> {
             places,
             conditions: self.conditions(),
             moment: Some(host.map_or(at.clone(), |host| format!("after:{}@{at}", self.system.name(host)))),
-            ..Cause::new(self.sentence(fork.map(|it| it.1)))
+            ..Cause::new(self.sentence(fork.as_ref().map(|it| &*it.1)))
         }
     }
 
@@ -154,15 +159,17 @@ impl<'a> Scene<'a> {
         };
         let downtime = (fault.kind.restarts() && fault.duration_us > 0).then(|| format!(" for {lasting}"));
         let has_both = findings.after.call.is_some() && findings.before.call.is_some();
-        let window = (has_both && (findings.after.is_edge || findings.before.is_edge)).then(|| {
-            format!(
-                " between two calls{}",
-                function
-                    .filter(|it| !it.starts_with('<'))
-                    .map(|it| format!(" of {it}()"))
-                    .unwrap_or_default()
-            )
-        });
+        let has_file = matches!(findings.loss, Some(Loss::File(_)));
+        let window =
+            (has_both && !has_file && (findings.after.is_edge || findings.before.is_edge)).then(|| {
+                format!(
+                    " between two calls{}",
+                    function
+                        .filter(|it| !it.starts_with('<'))
+                        .map(|it| format!(" of {it}()"))
+                        .unwrap_or_default()
+                )
+            });
         let request = self
             .call(Role::Waiting)
             .filter(|it| fault.victims.len() == 1 && it.receiver() == Some(fault.victims[0]));

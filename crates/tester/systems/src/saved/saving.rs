@@ -9,7 +9,7 @@ use ovid_search::Cause;
 use super::search::{may_lack_data, refine};
 use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode, sequel};
 use crate::args::SystemArgs;
-use crate::causes;
+use crate::causes::{self, Narrowed};
 use crate::run::{Recording, Session};
 
 /// Shrinks a failure and its rerun, and saves it if the flags ask for that. Returns lines for the report.
@@ -20,15 +20,15 @@ pub(crate) fn shrink_and_save(
     checks: &[Check],
 ) -> anyhow::Result<Vec<String>> {
     if mode(args) != Mode::On || !is_search(args) && session.settings.shrink_limit.is_zero() {
-        let lines = shrink_and_explain(args, session, (recording, repeated))?;
-        return causes::explain_faults(args, session, (recording, repeated)).map(|()| lines);
+        let (lines, narrowed) = shrink_and_explain(args, session, (recording, repeated))?;
+        return causes::conclude(args, session, (recording, repeated), narrowed).map(|()| lines);
     }
     let trail = Arc::clone(&repeated.as_ref().unwrap_or(recording).evidence.trail);
     let describe = |rerun: Option<&Recording>| {
         rerun.filter(|it| it.symptom.is_some()).map(|it| Failure::of(args, session, it, &trail))
     };
     let original = describe(repeated.as_ref());
-    let mut lines = shrink_and_explain(args, session, (recording, repeated))?;
+    let (mut lines, narrowed) = shrink_and_explain(args, session, (recording, repeated))?;
     let Some(original) = original else {
         let why = if recording.symptom.is_some() {
             "no second run has shown it"
@@ -44,7 +44,8 @@ pub(crate) fn shrink_and_save(
         shrunk.case = original.case.clone();
         shrunk.hash = original.hash.clone();
     }
-    causes::explain_faults(args, session, (recording, repeated))?;
+    // The file keeps the wider faults, which are more likely to outlast an edit.
+    causes::conclude(args, session, (recording, repeated), narrowed)?;
     let cause = recording.explanation.as_ref().map(|it| &it.cause);
     let line = save(args, session, (original, shrunk), cause, checks);
     lines.push(line.unwrap_or_else(|error| format!("The failure is NOT SAVED: {error:#}.")));
@@ -55,10 +56,14 @@ fn shrink_and_explain(
     args: &SystemArgs,
     session: &Session<'_>,
     (recording, repeated): (&mut Recording, &mut Option<Recording>),
-) -> anyhow::Result<Vec<String>> {
-    let summary = session.shrink(recording, repeated)?;
+) -> anyhow::Result<(Vec<String>, Option<Narrowed>)> {
+    let mut narrowed = None;
+    let summary = session.shrink_unless(recording, repeated, |failed, rerun| {
+        narrowed = Narrowed::of(args, session, (failed, Some(rerun)))?;
+        Ok(narrowed.as_ref().is_some_and(|it| !it.has_holds()))
+    })?;
     causes::explain(args, session, (recording, repeated.as_ref()))?;
-    Ok(Vec::from_iter(summary))
+    Ok((Vec::from_iter(summary), narrowed))
 }
 
 fn save(

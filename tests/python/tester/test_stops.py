@@ -418,27 +418,22 @@ class Debuggers(WithServer):
         has_lines = b".debug_line" in Path(shutil.which("beanstalkd")).read_bytes()
         shutil.copytree(EXAMPLES / "beanstalkd", self.folder, dirs_exist_ok=True)
         page = (CHECKOUT / "docs/build/debugging.md").read_text()
-        _, stacks, files, attach, session = (
+        report, files, attach, session = (
             it.splitlines() for it in re.findall(r"(?s)```(?:console|text)\n(.*?)```", page)
         )
-        replay = self.report("lost.toml", "--seeds=100", "--shrink-limit=0", status=1)["shown"]["replay"]
+        shown = self.report("lost.toml", "--seeds=100", status=1)["shown"]
 
-        def words(block, crash):
+        def words(block):
             rest = re.split(r"after:n1@[\d.]+", block[0])[1]
-            return shlex.split(f"{replay} --stop-at after:n1@{crash} {rest}")[2:]
+            return shlex.split(f"{shown['replay']} --stop-at {shown['cause']['moment']} {rest}")[2:]
 
         def pattern(lines):
             return "(?s)" + ".*".join(re.escape(it).replace(r"\.\.\.", ".*") for it in lines)
 
-        def lacks_job(crash):
-            return re.search(pattern(files[1:]), self.ovid(*words(files, crash), status=2))
-
-        # The run is not shrunk, so it has other kills too.
-        crash = next(filter(lacks_job, self.times("crash")))
-        self.assertRegex(
-            self.ovid(*words(stacks, crash), status=2), pattern(stacks[1 : None if has_lines else 2])
-        )
-        process, text, address = self.attach(*words(attach, crash))
+        stripped = ["Cause: n1 was killed between two calls", "delete binlog", *report[8:]]
+        self.assertRegex(shown["text"], pattern(report[1:] if has_lines else stripped))
+        self.assertRegex(self.ovid(*words(files), status=2), pattern(files[1:]))
+        process, text, address = self.attach(*words(attach))
         session = session if has_lines else session[:3]
         typed = [f"target remote {address}", *(it[6:] for it in session if it.startswith("(gdb) ")), "detach"]
         shown = subprocess.check_output(

@@ -98,7 +98,9 @@ class WithShop(InFolder):
         return f"{name}:{next(number for number, it in enumerate(lines, 1) if it.endswith(mark))}"
 
     def places(self, shown):
-        return {it["label"]: it["line"] and it["line"]["place"] for it in shown["cause"]["places"]}
+        """Node.js also gives a column."""
+        places = {it["label"]: (it["line"] or {}).get("place", "") for it in shown["cause"]["places"]}
+        return {label: ":".join(place.split(":")[:2]) for label, place in places.items()}
 
     def check_commands(self, shown):
         self.check_replay(shown)

@@ -201,7 +201,7 @@ impl Inquiry<'_, '_> {
             Some(moved)
         };
         let count = if self.findings.is_at_call {
-            (gap + 1..).take_while(|&it| later(it).is_some()).count()
+            gaps.beside(gap, true).into_iter().map_while(later).count()
         } else {
             0
         };

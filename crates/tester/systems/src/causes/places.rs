@@ -24,12 +24,16 @@ impl<'a> Site<'a> {
         !self.frames.is_empty()
     }
 
-    /// The depth and the name of the innermost function that makes both calls, from different lines.
-    pub(super) fn fork(&self, other: &Self) -> Option<(usize, String)> {
-        let depth = self.frames.iter().zip(&other.frames).position(|(one, other)| one != other)?;
-        let [one, another] = [self, other].map(|it| it.frames[depth]);
-        let is_shared = self.call.host == other.call.host && one.function == another.function;
-        is_shared.then(|| (depth, Line::of(one).function))
+    /// The depths and the name of the innermost function that makes both calls, from different lines.
+    pub(super) fn fork(&self, other: &Self) -> Option<([usize; 2], String)> {
+        let common = self.frames.iter().zip(&other.frames).position(|(one, other)| one != other)?;
+        // An asynchronous function has other callers once it has been resumed.
+        let innermost = [self, other].map(|it| it.frames.len() - 1);
+        [[common; 2], innermost].into_iter().find_map(|depths| {
+            let (one, another) = (self.frames[depths[0]], other.frames[depths[1]]);
+            let is_shared = self.call.host == other.call.host && one.function == another.function;
+            (is_shared && one.place != another.place).then(|| (depths, Line::of(one).function))
+        })
     }
 
     /// Its line is that at the depth of `fork`, or else the user's innermost one.

@@ -76,14 +76,18 @@ impl<'a> Scene<'a> {
         // A function that makes calls for two requests only dispatches them.
         let is_one_task =
             request.zip(self.call(Role::After)).is_none_or(|(request, after)| request.end < after.end);
-        let sides = site(Role::After).zip(site(Role::Before)).filter(|_| is_one_task);
-        let fork = sides.and_then(|(after, before)| after.fork(before));
+        let pair = site(Role::After).zip(site(Role::Before)).filter(|_| is_one_task);
+        let fork = pair.and_then(|(after, before)| after.fork(before));
         // After a crash, the victim's own lines tell the story. Otherwise another server may react wrongly.
         let shows_waiting = !site(Role::Before).is_some_and(Site::has_lines)
             || !self.last.fault.kind.is_crash() && request.is_some_and(|it| hosts::is_server(it.host));
         let mut places = Vec::new();
         for ((role, site), (_, call)) in sites.iter().zip(&self.shown) {
-            let depth = fork.as_ref().filter(|_| matches!(role, Role::After | Role::Before)).map(|it| it.0);
+            let depth = fork.as_ref().and_then(|&([after, before], _)| match role {
+                Role::After => Some(after),
+                Role::Before => Some(before),
+                _ => None,
+            });
             let mut place = site.place(self.system, &self.label(*role), depth);
             if *role == Role::After && self.is_answered(call) {
                 place.action += ", which was answered";

@@ -202,8 +202,8 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         }
     } else if let Some(saved::Recurrence { mut run, mut repeated, remark }) = recurrence {
         summaries.push(summarise(&run));
-        let narrowed = causes::Narrowed::of(args, session, (&run, repeated.as_ref()))?;
-        causes::conclude(args, session, (&mut run, &mut repeated), narrowed)?;
+        let narrowed = causes::Narrowed::of(session, (&run, repeated.as_ref()))?;
+        causes::conclude(session, (&mut run, &mut repeated), narrowed)?;
         remarks.push(remark);
         runs = Some((run, repeated));
     }
@@ -268,8 +268,10 @@ fn run_one(
     remarks: &mut Vec<String>,
 ) -> anyhow::Result<(Recording, Option<Recording>)> {
     let case = saved::chosen_case(args, session)?;
+    // A grader lets a run shrink only when a cause is asked for.
+    let is_enough = args.for_grader && session.settings.shrink_limit.is_zero();
     let (mut recording, repeated) =
-        if args.for_grader { (session.run_once(&case)?, None) } else { session.run_twice(&case)? };
+        if is_enough { (session.run_once(&case)?, None) } else { session.run_twice(&case)? };
     let mut difference = replay::difference(args, session.subject, &recording)
         .map(|why| why + &saved::advice(args, session.subject).unwrap_or_default());
     if recording.evidence.crash_points_tried == 0 && !args.crash_point.is_empty() {

@@ -44,11 +44,7 @@ pub(super) fn test(args: &TestArgs, stop: &Arc<AtomicBool>) -> anyhow::Result<Va
     let difference = expected.and_then(|expected| hash_of(&session, &recording).difference_from(expected));
     lines.extend(session.shrink(&mut recording, &mut repeated)?);
     let is_repeatable = repeated.as_ref().is_some_and(|it| it.hash == recording.hash);
-    if is_repeatable
-        && recording.symptom.is_some()
-        && recording.explanation.is_none()
-        && args.for_grader.is_none()
-    {
+    if is_repeatable && recording.symptom.is_some() && recording.explanation.is_none() {
         recording.explanation = session.explain_by_omission(&recording)?;
     }
     let validity = present(&session, &recording, repeated.as_ref(), difference, lines)?;

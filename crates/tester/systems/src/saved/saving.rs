@@ -20,15 +20,15 @@ pub(crate) fn shrink_and_save(
     checks: &[Check],
 ) -> anyhow::Result<Vec<String>> {
     if mode(args) != Mode::On || !is_search(args) && session.settings.shrink_limit.is_zero() {
-        let (lines, narrowed) = shrink_and_explain(args, session, (recording, repeated))?;
-        return causes::conclude(args, session, (recording, repeated), narrowed).map(|()| lines);
+        let (lines, narrowed) = shrink_and_narrow(session, (recording, repeated))?;
+        return causes::conclude(session, (recording, repeated), narrowed).map(|()| lines);
     }
     let trail = Arc::clone(&repeated.as_ref().unwrap_or(recording).evidence.trail);
     let describe = |rerun: Option<&Recording>| {
         rerun.filter(|it| it.symptom.is_some()).map(|it| Failure::of(args, session, it, &trail))
     };
     let original = describe(repeated.as_ref());
-    let (mut lines, narrowed) = shrink_and_explain(args, session, (recording, repeated))?;
+    let (mut lines, narrowed) = shrink_and_narrow(session, (recording, repeated))?;
     let Some(original) = original else {
         let why = if recording.symptom.is_some() {
             "no second run has shown it"
@@ -45,24 +45,22 @@ pub(crate) fn shrink_and_save(
         shrunk.hash = original.hash.clone();
     }
     // The file keeps the wider faults, which are more likely to outlast an edit.
-    causes::conclude(args, session, (recording, repeated), narrowed)?;
+    causes::conclude(session, (recording, repeated), narrowed)?;
     let cause = recording.explanation.as_ref().map(|it| &it.cause);
     let line = save(args, session, (original, shrunk), cause, checks);
     lines.push(line.unwrap_or_else(|error| format!("The failure is NOT SAVED: {error:#}.")));
     Ok(lines)
 }
 
-fn shrink_and_explain(
-    args: &SystemArgs,
+fn shrink_and_narrow(
     session: &Session<'_>,
     (recording, repeated): (&mut Recording, &mut Option<Recording>),
 ) -> anyhow::Result<(Vec<String>, Option<Narrowed>)> {
     let mut narrowed = None;
     let summary = session.shrink_unless(recording, repeated, |failed, rerun| {
-        narrowed = Narrowed::of(args, session, (failed, Some(rerun)))?;
+        narrowed = Narrowed::of(session, (failed, Some(rerun)))?;
         Ok(narrowed.as_ref().is_some_and(|it| !it.has_holds()))
     })?;
-    causes::explain(args, session, (recording, repeated.as_ref()))?;
     Ok((Vec::from_iter(summary), narrowed))
 }
 

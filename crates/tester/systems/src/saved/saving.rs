@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ovid_checkers::history::Validity;
+use ovid_search::Cause;
 
 use super::search::{may_lack_data, refine};
 use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode, sequel};
 use crate::args::SystemArgs;
-use crate::causes;
+use crate::causes::{self, Narrowed};
 use crate::run::{Recording, Session};
 
 /// Shrinks a failure and its rerun, and saves it if the flags ask for that. Returns lines for the report.
@@ -19,14 +20,15 @@ pub(crate) fn shrink_and_save(
     checks: &[Check],
 ) -> anyhow::Result<Vec<String>> {
     if mode(args) != Mode::On || !is_search(args) && session.settings.shrink_limit.is_zero() {
-        return shrink_and_explain(args, session, (recording, repeated));
+        let (lines, narrowed) = shrink_and_narrow(session, (recording, repeated))?;
+        return causes::conclude(session, (recording, repeated), narrowed).map(|()| lines);
     }
     let trail = Arc::clone(&repeated.as_ref().unwrap_or(recording).evidence.trail);
     let describe = |rerun: Option<&Recording>| {
         rerun.filter(|it| it.symptom.is_some()).map(|it| Failure::of(args, session, it, &trail))
     };
     let original = describe(repeated.as_ref());
-    let mut lines = shrink_and_explain(args, session, (recording, repeated))?;
+    let (mut lines, narrowed) = shrink_and_narrow(session, (recording, repeated))?;
     let Some(original) = original else {
         let why = if recording.symptom.is_some() {
             "no second run has shown it"
@@ -42,25 +44,31 @@ pub(crate) fn shrink_and_save(
         shrunk.case = original.case.clone();
         shrunk.hash = original.hash.clone();
     }
-    let line = save(args, session, (original, shrunk), checks);
+    // The file keeps the wider faults, which are more likely to outlast an edit.
+    causes::conclude(session, (recording, repeated), narrowed)?;
+    let cause = recording.explanation.as_ref().map(|it| &it.cause);
+    let line = save(args, session, (original, shrunk), cause, checks);
     lines.push(line.unwrap_or_else(|error| format!("The failure is NOT SAVED: {error:#}.")));
     Ok(lines)
 }
 
-fn shrink_and_explain(
-    args: &SystemArgs,
+fn shrink_and_narrow(
     session: &Session<'_>,
     (recording, repeated): (&mut Recording, &mut Option<Recording>),
-) -> anyhow::Result<Vec<String>> {
-    let summary = session.shrink(recording, repeated)?;
-    causes::explain(args, session, (recording, repeated.as_ref()))?;
-    Ok(Vec::from_iter(summary))
+) -> anyhow::Result<(Vec<String>, Option<Narrowed>)> {
+    let mut narrowed = None;
+    let summary = session.shrink_unless(recording, repeated, |failed, rerun| {
+        narrowed = Narrowed::of(session, (failed, Some(rerun)))?;
+        Ok(narrowed.as_ref().is_some_and(|it| !it.has_holds()))
+    })?;
+    Ok((Vec::from_iter(summary), narrowed))
 }
 
 fn save(
     args: &SystemArgs,
     session: &Session<'_>,
     (original, shrunk): (Failure, Option<Failure>),
+    cause: Option<&Cause>,
     checks: &[Check],
 ) -> anyhow::Result<String> {
     let known = |path: &Path| format!("This failure is already saved as {}.", path.display());
@@ -84,7 +92,7 @@ fn save(
     if path.exists() {
         return Ok(known(&path));
     }
-    let text = format::write(session.subject, &failure, args.saved.mode.is_none());
+    let text = format::write(session.subject, &failure, cause, args.saved.mode.is_none());
     if let Err(error) = folder::write(&path, &text) {
         let copy = args.store.join(FOLDER).join(path.file_name().unwrap_or_default());
         folder::write(&copy, &text)?;

@@ -188,6 +188,16 @@ class Ranking(WithSuite):
         self.assertEqual(margin["likelihood"], "unlikely")
         self.assertRegex(margin["needs"], r"^[34]\d ms of delay in all")
 
+    def test_a_large_suite_is_ranked_with_runs_of_one_test_and_saved_whole(self):
+        others = "".join(f"    def test_other_{number}(self): pass\n" for number in range(20))
+        self.put("test_t.py", f"{HEADER}{others}    def test_evening(self):{ASSUMPTIONS['evening']}\n")
+        report = self.search("--saved-failures", "on", "--", *UNITTEST, status=1, seeds=4)
+        evening = report["tests"][0]
+        self.assertIn("fails at 21:30, 23:30", evening["needs"])
+        self.assertIn("--test test_t.T.test_evening", evening["least"])
+        self.assertNotIn("--test", report["shown"]["replay"])
+        self.replay({**evening, "replay": evening["least"]})
+
     def test_an_excused_failure_hides_no_other(self):
         tests = self.rank("much_speed", "month", status=1, flags=["--fail-fast"])
         self.assertEqual([test["verdict"] for test in tests.values()], ["failed", "passed"][: len(tests)])

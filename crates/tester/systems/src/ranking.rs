@@ -15,11 +15,11 @@ mod trials;
 
 use ovid_agent::sorted::SortedMap;
 use ovid_search::{Case, Cause, Machine, Source};
-use ovid_suites::totals::{Likelihood, Rank};
+use ovid_suites::totals::Rank;
 use ovid_suites::{Outcome, PackedTests};
 use serde::{Deserialize, Serialize};
 
-use self::needs::{Inquiry, Need};
+use self::needs::Inquiry;
 use self::trials::Trials;
 use crate::args::SystemArgs;
 use crate::machines;
@@ -58,13 +58,14 @@ impl Ranking {
         let runs_max = RUNS_MIN.saturating_add(u32::try_from(seeds.len()).unwrap_or(u32::MAX));
         let mut trials = Trials::new(args, session, runs_max);
         let mut ranking = Self::default();
+        let is_large = seeds.first().is_some_and(|(_, tests)| tests.shared().len() >= LARGE_SUITE_TESTS);
         for (name, mut tally) in tallies(session, seeds).into_iter().filter(|(name, _)| !is_steady(name)) {
             // The mildest machines have the least to take away, and are the hardest to excuse.
             tally.failed.sort_by_key(|(seed, machine)| {
                 let harsh = [Source::Order, Source::Pids, Source::Speed, Source::Seconds];
                 (harsh.map(|source| machine.value(source)), *seed)
             });
-            if let Some(need) = least_need(&mut trials, &name, &tally)? {
+            if let Some(need) = Inquiry::new(&mut trials, &name, &tally).least_need(is_large)? {
                 ranking.0.insert(name, need.ranked(&trials));
             }
         }
@@ -98,8 +99,15 @@ impl Ranking {
         else {
             return Ok(None);
         };
-        let (mut run, repeated) = session.run_twice(failing)?;
-        if run.evidence.failed_tests().any(|it| it.name == *name) {
+        let has_failed = |run: &Recording| run.evidence.failed_tests().any(|it| it.name == *name);
+        // A saved failure runs the whole suite, and so did the seed.
+        let mut whole = failing.clone();
+        let was_narrowed = !std::mem::take(&mut whole.selection.tests).is_empty();
+        let (mut run, mut repeated) = session.run_twice(&whole)?;
+        if was_narrowed && !has_failed(&run) {
+            (run, repeated) = session.run_twice(&session.case(failing.seed))?;
+        }
+        if has_failed(&run) {
             let passing = passing.as_ref().map(|case| session.run_once(case)).transpose()?;
             let explanation =
                 ovid_search::Explanation { cause: cause.clone(), passing: passing.map(Box::new) };
@@ -140,23 +148,7 @@ fn tallies(session: &Session<'_>, seeds: &[(u64, &PackedTests)]) -> SortedMap<St
     tallies
 }
 
-/// Examines a few failing seeds, until one shows that the test can fail on an ordinary machine.
-fn least_need(trials: &mut Trials<'_>, name: &str, tally: &Tally) -> anyhow::Result<Option<Need>> {
-    let mut least: Option<Need> = None;
-    for &(seed, machine) in tally.failed.iter().take(SEEDS_EXAMINED_MAX) {
-        let Some(need) = Inquiry::new(trials, name, tally).need(seed, machine)? else {
-            return Ok(least);
-        };
-        // After one with another order, the later seeds have that too.
-        let is_final = need.likelihood != Likelihood::Unlikely;
-        least = least.into_iter().chain([need]).min_by_key(|it| (it.likelihood, it.degree));
-        if is_final {
-            break;
-        }
-    }
-    Ok(least)
-}
-
 /// The budget is this many runs, and one more for each seed.
 const RUNS_MIN: u32 = 70;
-const SEEDS_EXAMINED_MAX: usize = 2;
+/// A smaller suite costs little more than one of its tests, and each of its runs answers for all of them.
+const LARGE_SUITE_TESTS: usize = 20;

@@ -83,13 +83,63 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         Self { trials, test, tally, base }
     }
 
-    /// The test has failed in this seed, which has this machine. `None` if the budget has ended first.
-    pub(super) fn need(mut self, seed: u64, machine: Machine) -> anyhow::Result<Option<Need>> {
-        match self.reduce(seed, machine) {
-            Ok(need) => Ok(Some(need)),
-            Err(Stop::Budget) => Ok(None),
-            Err(Stop::Error(error)) => Err(error),
+    /// Examines a few failing seeds, until one shows that the test can fail on an ordinary machine. `None` if the
+    /// budget has ended first.
+    pub(super) fn least_need(mut self, is_large: bool) -> anyhow::Result<Option<Need>> {
+        let mut needs = Vec::new();
+        if let Err(Stop::Error(error)) = self.examine(is_large, &mut needs) {
+            return Err(error);
         }
+        Ok(needs.into_iter().min_by_key(|it| (it.likelihood, it.degree)))
+    }
+
+    /// Of a large suite, it runs only the test itself if that fails too.
+    fn examine(&mut self, is_large: bool, needs: &mut Vec<Need>) -> Result<(), Stop> {
+        let session = self.trials.session;
+        let cases =
+            || self.tally.failed.iter().map(|&(seed, machine)| Case { machine, ..session.case(seed) });
+        let mut cases: Vec<_> =
+            cases().take(if is_large { SEEDS_ALONE_MAX } else { SEEDS_EXAMINED_MAX }).collect();
+        if is_large && let Some(place) = self.first_failing_alone(&cases)? {
+            let need = self.reduce(self.alone(&cases.remove(place)))?;
+            let is_final = need.likelihood.fails_run();
+            needs.push(need);
+            if is_final {
+                return Ok(());
+            }
+        }
+        for case in cases.into_iter().take(SEEDS_EXAMINED_MAX - needs.len()) {
+            let is_alone = !needs.is_empty() && is_large && self.fails(&self.alone(&case))?;
+            let need = self.reduce(if is_alone { self.alone(&case) } else { case })?;
+            // After a seed with another order, the later ones have that too.
+            let is_final = need.likelihood != Likelihood::Unlikely;
+            needs.push(need);
+            if is_final {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// A test that fails alone whatever happens needs the others, so its failure there is another one.
+    fn first_failing_alone(&mut self, cases: &[Case]) -> Result<Option<usize>, Stop> {
+        for (place, case) in cases.iter().enumerate().filter(|(_, it)| it.machine.value(Source::Order) == 0) {
+            match self.answer(&self.alone(case))? {
+                Answer::Passes => {}
+                Answer::FailsOtherwise => break,
+                Answer::SameFailure => {
+                    let plain = Case { holds: Some(0), machine: self.base, ..self.alone(case) };
+                    return Ok((!self.fails(&plain)?).then_some(place));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn alone(&self, case: &Case) -> Case {
+        let mut case = case.clone();
+        case.selection.tests = vec![self.test.to_owned()];
+        case
     }
 
     pub(super) fn answer(&mut self, case: &Case) -> Result<Answer, Stop> {
@@ -116,11 +166,12 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         Ok(Need { test, likelihood, degree, what, evidence: Vec::new(), failing, passing, dependence: None })
     }
 
-    fn reduce(&mut self, seed: u64, machine: Machine) -> Result<Need, Stop> {
-        let whole = Case { machine, ..self.trials.session.case(seed) };
+    fn reduce(&mut self, whole: Case) -> Result<Need, Stop> {
         let unheld = Case { holds: Some(0), ..whole.clone() };
         let plain = Case { machine: self.base, ..unheld.clone() };
-        if let Some(need) = self.of_own_shuffle(&plain)? {
+        if plain.selection.tests.is_empty()
+            && let Some(need) = self.of_own_shuffle(&plain)?
+        {
             return Ok(need);
         } else if self.fails(&plain)? {
             return self.of_plain_machine(&plain);
@@ -350,6 +401,8 @@ pub(super) fn slower(factor: u64) -> String {
 const LOADED_SLOWNESS_MAX: u64 = 4;
 /// As on a busy server for CI.
 pub(super) const ORDINARY_SLOWNESS_MAX: u64 = 10;
+const SEEDS_EXAMINED_MAX: usize = 2;
+const SEEDS_ALONE_MAX: usize = 8;
 /// Fewer can agree by chance.
 const SEEDS_MIN: usize = 3;
 const INSTANT: &str = "a machine whose work takes no time";

@@ -88,7 +88,7 @@ impl Search<'_, '_> {
     /// Leaves out ever smaller pieces of the earlier tests, as long as the test gets the wanted answer.
     fn minimise(&mut self, mut witness: Witness) -> anyhow::Result<Witness> {
         let (mut pieces, mut next) = (2, 0);
-        while witness.earlier.len() > 1 && self.trials.runs_left_aside() > RUNS_RESERVED {
+        while witness.earlier.len() > 1 && self.trials.narrowed_runs_left() > RUNS_RESERVED {
             let count = witness.earlier.len();
             let mut earlier = witness.earlier.clone();
             earlier.drain(next * count / pieces..(next + 1) * count / pieces);
@@ -112,7 +112,7 @@ impl Search<'_, '_> {
     fn attempt(&mut self, turn: u64, first: Witness) -> anyhow::Result<Option<Witness>> {
         let Witness { order, earlier: mut left } = first;
         for order in (0..TRIES_MAX).map(|step| order.wrapping_add(step)) {
-            let Some(trial) = self.trials.run_aside(&self.case(turn, order, &left))? else { break };
+            let Some(trial) = self.trials.run(&self.case(turn, order, &left))? else { break };
             let (answer, witness) = (trial.answer(self.test), self.witness(order, &trial));
             if answer == self.wanted {
                 return Ok(Some(witness).filter(|it| !it.earlier.is_empty()));
@@ -131,7 +131,7 @@ impl Search<'_, '_> {
     }
 
     fn answer(&mut self, case: &Case) -> anyhow::Result<Answer> {
-        Ok(self.trials.run_aside(case)?.map_or(Answer::FailsOtherwise, |it| it.answer(self.test)))
+        Ok(self.trials.run(case)?.map_or(Answer::FailsOtherwise, |it| it.answer(self.test)))
     }
 
     /// Of the test and some `others`. Each `turn` has a seed of its own.

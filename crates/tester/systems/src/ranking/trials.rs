@@ -15,8 +15,8 @@ pub(super) struct Trials<'a> {
     pub(super) session: &'a Session<'a>,
     args: &'a SystemArgs,
     experiments: Experiments<'a, &'a System>,
-    /// Those that only explain a verdict. They must not use up the budget of the others.
-    aside: Experiments<'a, &'a System>,
+    /// Those with only some of the tests, which are far cheaper.
+    narrowed: Experiments<'a, &'a System>,
     /// The names of all tests, which the trials share.
     names: SortedMap<String, Rc<str>>,
     /// By the command of the case.
@@ -39,9 +39,10 @@ pub(super) struct Trial {
 
 impl<'a> Trials<'a> {
     pub(super) fn new(args: &'a SystemArgs, session: &'a Session<'a>, runs_max: u32) -> Self {
-        let [experiments, aside] = [runs_max; 2].map(|runs| session.experiments_for_verdict(runs));
+        let [experiments, narrowed] =
+            [runs_max, 2 * runs_max].map(|runs| session.experiments_for_verdict(runs));
         let (names, made, searches_left) = (SortedMap::new(), SortedMap::new(), runs_max / 10);
-        Self { session, args, experiments, aside, names, made, searches_left }
+        Self { session, args, experiments, narrowed, names, made, searches_left }
     }
 
     /// `None` if the budget is spent.
@@ -49,19 +50,13 @@ impl<'a> Trials<'a> {
         if let Some(trial) = self.earlier(case) {
             return Ok(Some(trial));
         }
-        Ok(self.experiments.run(case)?.map(|it| self.keep(case, &it.run)))
+        let experiments =
+            if case.selection.tests.is_empty() { &mut self.experiments } else { &mut self.narrowed };
+        Ok(experiments.run(case)?.map(|it| self.keep(case, &it.run)))
     }
 
-    /// The same within the second budget.
-    pub(super) fn run_aside(&mut self, case: &Case) -> anyhow::Result<Option<Rc<Trial>>> {
-        if let Some(trial) = self.earlier(case) {
-            return Ok(Some(trial));
-        }
-        Ok(self.aside.run(case)?.map(|it| self.keep(case, &it.run)))
-    }
-
-    pub(super) fn runs_left_aside(&self) -> u32 {
-        self.aside.runs_left()
+    pub(super) fn narrowed_runs_left(&self) -> u32 {
+        self.narrowed.runs_left()
     }
 
     fn keep(&mut self, case: &Case, run: &Recording) -> Rc<Trial> {

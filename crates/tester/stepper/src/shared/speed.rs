@@ -10,7 +10,7 @@
 
 use core::cell::Cell;
 
-use super::clock::{FOREVER_NS, READS_MAX, is_calendar};
+use super::clock::{FOREVER_NS, MONOTONIC, READS_MAX, is_calendar};
 use super::random::Random;
 use super::{Flag, Phase, Shared};
 
@@ -108,14 +108,27 @@ impl Shared {
         }
     }
 
-    /// Sometimes waits until the clock's millisecond ends. Apart from the start of a test, that takes at most
-    /// a fifth of the time.
+    /// Sometimes waits until the clock's millisecond ends. Apart from the start of a test, that takes at most a
+    /// fifth of the time.
+    ///
+    /// An event loop rounds the monotonic clock down, so its timer is early if a millisecond ends right after it
+    /// is set. A wait there would make up for that. So for this clock it stops just short of the end, which then
+    /// comes at one of the next readings. Some waits end anywhere, or all seeds would keep the same phase.
     fn reach_edge(&self, clock: i32) {
         let (speed, now_ns) = (&self.speed, self.clock.now());
+        let left_ns =
+            |clock| MILLISECOND_NS - (self.clock.origin(clock).unwrap_or(0) + now_ns) % MILLISECOND_NS;
         let may_wait = take_one(&speed.fresh_readings) || now_ns >= speed.next_edge_ns.get();
-        if let (true, Ok(origin_ns)) = (may_wait && speed.random.one_in(EDGE_ODDS), self.clock.origin(clock))
-        {
-            self.clock.spend(MILLISECOND_NS - (origin_ns + now_ns) % MILLISECOND_NS);
+        if left_ns(clock) <= NEAR_NS {
+            if speed.random.one_in(EDGE_ODDS) {
+                self.clock.spend(left_ns(clock));
+            }
+        } else if may_wait && left_ns(MONOTONIC) > NEAR_NS && speed.random.one_in(EDGE_ODDS) {
+            self.clock.spend(match (is_calendar(clock), speed.random.below(4)) {
+                (_, 0) => speed.random.below(MILLISECOND_NS),
+                (true, _) => left_ns(clock),
+                (false, _) => left_ns(clock) - NEAR_NS,
+            });
             speed.next_edge_ns.set(self.clock.now() + 4 * MILLISECOND_NS);
         }
     }
@@ -141,4 +154,5 @@ const LONG_LAPS_MAX: u64 = 2;
 /// With these odds, a lap costs about as much as a call on average.
 const STALE_LAP_ODDS: u64 = 512;
 const FRESH_READINGS: u64 = 24;
-const EDGE_ODDS: u64 = 5;
+const EDGE_ODDS: u64 = 4;
+const NEAR_NS: u64 = 30_000;

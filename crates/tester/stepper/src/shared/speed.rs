@@ -10,7 +10,7 @@
 
 use core::cell::Cell;
 
-use super::clock::{FOREVER_NS, MONOTONIC, READS_MAX, is_calendar};
+use super::clock::{FOREVER_NS, READS_MAX, is_calendar};
 use super::random::Random;
 use super::{Flag, Phase, Shared};
 
@@ -27,10 +27,10 @@ pub(crate) struct Speed {
     /// What the current test can still have: laps that are likely to be long, and laps that are.
     fresh_laps: Cell<u64>,
     long_laps: Cell<u64>,
-    /// Its readings before which a millisecond is likely to end.
+    /// Its readings of the calendar before which a millisecond is likely to end. Runtimes hardly read that.
     fresh_readings: Cell<u64>,
-    /// Before this time, no other reading waits for the end of a millisecond.
-    next_edge_ns: Cell<u64>,
+    /// For each kind of clock: before this time, no other reading waits for the end of a millisecond.
+    next_edges_ns: [Cell<u64>; 2],
 }
 
 impl Speed {
@@ -41,10 +41,13 @@ impl Speed {
         self.fresh_readings.set(FRESH_READINGS);
     }
 
-    /// By how much a timer's usual lateness is multiplied. Linux prefers a thread that has slept, so this is
-    /// far less than the slowness.
-    pub(super) fn lateness(&self) -> u64 {
-        1 + self.factor() / 8
+    /// How late a timer may be instead of `usual_ns`. Linux prefers a thread that has slept, so most timers
+    /// suffer far less than the slowness says. A few wait for the turns of all other programs.
+    pub(super) fn lateness_ns_max(&self, usual_ns: u64) -> u64 {
+        if self.factor() > 1 && self.random.one_in(LATE_TIMER_ODDS) {
+            return self.factor() * TURN_NS;
+        }
+        usual_ns * (1 + self.factor() / 8)
     }
 
     fn factor(&self) -> u64 {
@@ -109,27 +112,25 @@ impl Shared {
     }
 
     /// Sometimes waits until the clock's millisecond ends. Apart from the start of a test, that takes at most a
-    /// fifth of the time.
+    /// third of the time.
     ///
     /// An event loop rounds the monotonic clock down, so its timer is early if a millisecond ends right after it
     /// is set. A wait there would make up for that. So for this clock it stops just short of the end, which then
     /// comes at one of the next readings. Some waits end anywhere, or all seeds would keep the same phase.
     fn reach_edge(&self, clock: i32) {
-        let (speed, now_ns) = (&self.speed, self.clock.now());
-        let left_ns =
-            |clock| MILLISECOND_NS - (self.clock.origin(clock).unwrap_or(0) + now_ns) % MILLISECOND_NS;
-        let may_wait = take_one(&speed.fresh_readings) || now_ns >= speed.next_edge_ns.get();
-        if left_ns(clock) <= NEAR_NS {
-            if speed.random.one_in(EDGE_ODDS) {
-                self.clock.spend(left_ns(clock));
-            }
-        } else if may_wait && left_ns(MONOTONIC) > NEAR_NS && speed.random.one_in(EDGE_ODDS) {
-            self.clock.spend(match (is_calendar(clock), speed.random.below(4)) {
-                (_, 0) => speed.random.below(MILLISECOND_NS),
-                (true, _) => left_ns(clock),
-                (false, _) => left_ns(clock) - NEAR_NS,
+        let (speed, now_ns, is_calendar) = (&self.speed, self.clock.now(), is_calendar(clock));
+        let left_ns = MILLISECOND_NS - (self.clock.origin(clock).unwrap_or(0) + now_ns) % MILLISECOND_NS;
+        let next_ns = &speed.next_edges_ns[usize::from(is_calendar)];
+        let may_wait = is_calendar && take_one(&speed.fresh_readings) || now_ns >= next_ns.get();
+        if (may_wait || left_ns <= NEAR_NS) && speed.random.one_in(EDGE_ODDS) {
+            self.clock.spend(if is_calendar || left_ns <= NEAR_NS {
+                left_ns
+            } else if speed.random.one_in(2) {
+                left_ns - NEAR_NS
+            } else {
+                speed.random.below(MILLISECOND_NS)
             });
-            speed.next_edge_ns.set(self.clock.now() + 4 * MILLISECOND_NS);
+            next_ns.set(self.clock.now() + EDGE_INTERVAL_NS);
         }
     }
 }
@@ -149,10 +150,13 @@ const READING_NS: u64 = 2_000;
 /// Each stall ends a step, so a smaller debt waits for more.
 const DEBT_NS_MAX: u64 = 300_000;
 const LONG_LAP_NS: u64 = 4 * MILLISECOND_NS;
+const LATE_TIMER_ODDS: u64 = 8;
+const TURN_NS: u64 = 2 * MILLISECOND_NS;
 const FRESH_LAPS: u64 = 12;
 const LONG_LAPS_MAX: u64 = 2;
 /// With these odds, a lap costs about as much as a call on average.
 const STALE_LAP_ODDS: u64 = 512;
 const FRESH_READINGS: u64 = 24;
 const EDGE_ODDS: u64 = 4;
+const EDGE_INTERVAL_NS: u64 = 4 * MILLISECOND_NS;
 const NEAR_NS: u64 = 30_000;

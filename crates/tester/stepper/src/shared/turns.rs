@@ -113,7 +113,7 @@ impl Shared {
             return (due_ns < FOREVER_NS).then_some(due_ns + TICK_NS);
         }
         let usual_ns_max = if self.schedule.one_in(6) { LATENESS_NS_MAX } else { SLACK_NS_MAX };
-        let lateness_ns_max = usual_ns_max * self.speed.lateness();
+        let lateness_ns_max = self.speed.lateness_ns_max(usual_ns_max);
         // The next point of a grid with a random offset hardly ever moves if `due_ns` does by nanoseconds.
         let offset_ns = (due_ns < FOREVER_NS).then(|| self.schedule.below(lateness_ns_max))?;
         Some((due_ns + offset_ns).next_multiple_of(lateness_ns_max) - offset_ns)

@@ -173,8 +173,8 @@ impl<'a, 'b> Inquiry<'a, 'b> {
             && let Some(need) = self.of_own_shuffle(&plain)?
         {
             return Ok(need);
-        } else if self.fails(&plain)? {
-            return self.of_plain_machine(&plain);
+        } else if let Some(failing) = self.failing_plain_case(plain)? {
+            return self.of_plain_machine(&failing);
         } else if !self.fails(&unheld)? {
             return self.of_holds(whole);
         }
@@ -189,6 +189,19 @@ impl<'a, 'b> Inquiry<'a, 'b> {
             });
         }
         Ok(all.expect("the machine that fails is not the one that has passed"))
+    }
+
+    /// Every change gives a test other random numbers and turns. So if it fails often, further seeds must rule
+    /// out chance.
+    fn failing_plain_case(&mut self, plain: Case) -> Result<Option<Case>, Stop> {
+        let is_frequent = self.tally.failed.len() * 3 >= self.tally.passed.len();
+        for step in 0..if is_frequent { PLAIN_SEEDS_MAX } else { 1 } {
+            let case = Case { seed: if step == 0 { plain.seed } else { step }, ..plain.clone() };
+            if self.fails(&case)? {
+                return Ok(Some(case));
+            }
+        }
+        Ok(None)
     }
 
     /// The likeliest first: those that the failing seeds share, and the passing ones lack.
@@ -402,6 +415,7 @@ const LOADED_SLOWNESS_MAX: u64 = 4;
 /// As on a busy server for CI.
 pub(super) const ORDINARY_SLOWNESS_MAX: u64 = 10;
 const SEEDS_EXAMINED_MAX: usize = 2;
+const PLAIN_SEEDS_MAX: u64 = 6;
 const SEEDS_ALONE_MAX: usize = 8;
 /// Fewer can agree by chance.
 const SEEDS_MIN: usize = 3;

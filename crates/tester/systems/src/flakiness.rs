@@ -32,7 +32,8 @@ pub(crate) fn judge(
     }
     let own = summaries.iter().find(|it| it.seed == shown.0.case.seed);
     // A sanitizer's report or a broken test comes before any flake.
-    if ranking.is_empty() || own.is_some_and(|it| it.has_violation) || steady.explains(&shown.0.evidence) {
+    let comes_first = own.is_some_and(|it| it.has_violation) || steady.explains(&shown.0.evidence);
+    if ranking.is_empty() || comes_first || session.is_stopped() {
         return Ok((steady, ranking));
     }
     let first_with = |validity| summaries.iter().find(|it| it.valid == validity);

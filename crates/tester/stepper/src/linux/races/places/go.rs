@@ -95,7 +95,9 @@ impl Table {
         let address = address.min(run.end.saturating_sub(1));
         let (_, line) =
             self.runs(self.number(record + 24)?, start).find(|(run, _)| run.contains(&address))?;
-        Some(describe(file(number)?, line as u64, self.name(record)?.rsplit('/').next()?))
+        // The linker escapes a dot in the name of a package.
+        let function = self.name(record)?.rsplit('/').next()?.replace("%2e", ".");
+        Some(describe(file(number)?, line as u64, &function))
     }
 
     /// The file in which a function is written.

@@ -266,6 +266,11 @@ class Sources(WithSuite):
             self.put("system.toml", SYSTEM.format(python=sys.executable, check=f"{first} fast"))
             failures.append(self.search(status=1, seeds=10)["shown"]["seed"])
         self.assertEqual(min(failures), 1)
+        self.put("system.toml", SYSTEM.format(python=sys.executable, check=f"{'ab'[failures[0] == 1]} fast"))
+        text = self.ovid("--seed", max(failures), "--shrink-limit", 5, status=1)
+        self.assertIn(
+            "Cause: the failure depends on the order of a folder's entries (--machine listings=", text
+        )
 
     def test_a_wrong_source_or_value_is_named(self):
         self.assertIn("one of order, speed", self.ovid("--machine", "sped=2", "--", "true", status=2))

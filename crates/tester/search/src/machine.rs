@@ -51,6 +51,7 @@ pub struct Machine([Option<u64>; TABLE.len()]);
 struct Row {
     source: Source,
     name: &'static str,
+    description: &'static str,
     /// The least that includes it.
     scope: Scope,
     /// The names of its first values.
@@ -68,6 +69,10 @@ impl Source {
 
     pub fn name(self) -> &'static str {
         self.row().name
+    }
+
+    pub fn description(self) -> &'static str {
+        self.row().description
     }
 
     pub fn named(name: &str) -> Result<Self, String> {
@@ -234,6 +239,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Order,
         name: "order",
+        description: "the order of the tests",
         scope: Scope::Suite,
         words: &["written"],
         number_max: u64::MAX,
@@ -242,6 +248,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Speed,
         name: "speed",
+        description: "the machine's speed",
         scope: Scope::Suite,
         words: &["instant"],
         number_max: 1000,
@@ -256,6 +263,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Time,
         name: "time",
+        description: "the time of day",
         scope: Scope::Servers,
         words: &[],
         number_max: 0,
@@ -268,6 +276,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Seconds,
         name: "seconds",
+        description: "the end of a second",
         scope: Scope::Suite,
         words: &["unaligned", "ending", "halfway"],
         number_max: 0,
@@ -276,6 +285,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Listings,
         name: "listings",
+        description: "the order of a folder's entries",
         scope: Scope::Servers,
         words: &["fixed"],
         number_max: u64::MAX,
@@ -284,6 +294,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Addresses,
         name: "addresses",
+        description: "the addresses of objects",
         scope: Scope::Servers,
         words: &["fixed"],
         number_max: u64::MAX,
@@ -292,6 +303,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Ports,
         name: "ports",
+        description: "the choice of free ports",
         scope: Scope::Servers,
         words: &["consecutive", "random", "reused"],
         number_max: 0,
@@ -300,6 +312,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Listeners,
         name: "listeners",
+        description: "the choice among the sockets with SO_REUSEPORT",
         scope: Scope::Servers,
         words: &["in-turn"],
         number_max: u64::MAX,
@@ -309,6 +322,7 @@ const TABLE: [Row; 9] = [
     Row {
         source: Source::Pids,
         name: "pids",
+        description: "the reuse of process ids",
         scope: Scope::Suite,
         words: &["fresh", "reused"],
         number_max: 0,

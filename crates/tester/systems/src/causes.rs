@@ -2,11 +2,12 @@
 //!
 //! Shrinking explains a race. Any other failure is explained by its [`faults`], or else by its [`schedule`].
 //! Their [`trials`] move a fault through the [`gaps`] between calls, and the [`wording`] of the [`findings`]
-//! names the [`places`] of those.
+//! names the [`places`] of those. The [`machine`] can be a cause too, or a part of one.
 
 mod faults;
 mod findings;
 mod gaps;
+mod machine;
 mod places;
 mod schedule;
 mod trials;
@@ -51,18 +52,23 @@ pub(crate) fn conclude(
     (recording, repeated): (&mut Recording, &mut Option<Recording>),
     narrowed: Option<Narrowed>,
 ) -> anyhow::Result<()> {
-    let is_open = recording.explanation.is_none() && recording.symptom.is_some();
-    if let Some(Narrowed(run, rerun)) = narrowed.filter(|_| is_open) {
+    let is_open = |run: &Recording| run.explanation.is_none() && run.symptom.is_some();
+    if let Some(Narrowed(run, rerun)) = narrowed.filter(|_| is_open(recording)) {
         (*recording, *repeated) = (run, Some(rerun));
-    } else if is_open
-        && recording.case.steering.is_none()
-        && is_wanted(session, (recording, repeated.as_ref()))
-    {
-        recording.explanation = if recording.happened.faults.is_empty() {
-            schedule::explain(session, recording)?
-        } else {
-            session.explain_by_omission(recording)?
-        };
+    }
+    if recording.case.steering.is_some() || !is_wanted(session, (recording, repeated.as_ref())) {
+        return Ok(());
+    }
+    let of_machine = machine::explain(session, recording)?;
+    if is_open(recording) && !recording.happened.faults.is_empty() {
+        recording.explanation = session.explain_by_omission(recording)?;
+    } else if is_open(recording) && of_machine.is_none() {
+        recording.explanation = schedule::explain(session, recording)?;
+    }
+    match (&mut recording.explanation, of_machine) {
+        (Some(own), Some(other)) => own.cause.conditions.push(format!("Besides, {}.", other.cause.sentence)),
+        (own @ None, other) => *own = other,
+        (Some(_), None) => {}
     }
     Ok(())
 }

@@ -173,7 +173,7 @@ impl<'a, 'b> Inquiry<'a, 'b> {
             && let Some(need) = self.of_own_shuffle(&plain)?
         {
             return Ok(need);
-        } else if let Some(failing) = self.failing_plain_case(plain)? {
+        } else if let Some(failing) = self.failing_plain_case(&plain)? {
             return self.of_plain_machine(&failing);
         } else if !self.fails(&unheld)? {
             return self.of_holds(whole);
@@ -193,7 +193,7 @@ impl<'a, 'b> Inquiry<'a, 'b> {
 
     /// Every change gives a test other random numbers and turns. So if it fails often, further seeds must rule
     /// out chance.
-    fn failing_plain_case(&mut self, plain: Case) -> Result<Option<Case>, Stop> {
+    fn failing_plain_case(&mut self, plain: &Case) -> Result<Option<Case>, Stop> {
         let is_frequent = self.tally.failed.len() * 3 >= self.tally.passed.len();
         for step in 0..if is_frequent { PLAIN_SEEDS_MAX } else { 1 } {
             let case = Case { seed: if step == 0 { plain.seed } else { step }, ..plain.clone() };

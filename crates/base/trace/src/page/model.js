@@ -203,7 +203,7 @@ function headline(event) {
 }
 
 function fullHeadline(event) {
-  if (event === failure) return headline(event);
+  if (event === failure || topicOf.get(event) === "cause") return headline(event);
   return model.server[event] >= 0 ? `${serverWord(model.server[event])} ${headline(event)}` : headline(event);
 }
 

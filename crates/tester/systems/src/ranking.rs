@@ -2,7 +2,7 @@
 //!
 //! The share of failing seeds says little, since seeds exaggerate. So [`trials`] take away from a failing seed
 //! one thing after another, until only its least deviation from the plain machine is left. That is what the
-//! test [`needs`]. The [`calendar`] and the search for [`polluters`] have experiments of their own.
+//! test [`needs`]. The [`seeds`] that are examined are few. The [`stalls`], the [`calendar`] and the search for [`polluters`] have experiments of their own.
 //!
 //! **Invariant.** A test stops failing the run only if each of its examined failures needs more than an
 //! ordinary machine does, or another order of tests. A test that the budget leaves out fails the run.
@@ -10,6 +10,7 @@
 mod calendar;
 mod needs;
 mod polluters;
+mod seeds;
 mod stalls;
 mod trials;
 
@@ -35,6 +36,9 @@ pub(crate) struct Ranked {
     #[serde(flatten)]
     pub(crate) rank: Rank,
     pub(crate) cause: Cause,
+    /// Whether it is the first test to fail in its least run. Only that one is shown and saved.
+    #[serde(skip)]
+    is_first: bool,
     /// The least deviation that fails, and the nearest that passes. A report from a file has neither.
     #[serde(skip)]
     cases: Option<(Case, Option<Case>)>,
@@ -95,11 +99,12 @@ impl Ranking {
     ) -> anyhow::Result<Option<(Recording, Option<Recording>)>> {
         let blamed = self.0.iter().filter(|(_, it)| it.rank.likelihood.fails_run());
         let Some((name, Ranked { cause, cases: Some((failing, passing)), .. })) =
-            blamed.min_by_key(|(_, it)| it.rank.key())
+            blamed.min_by_key(|(_, it)| (!it.is_first, it.rank.key()))
         else {
             return Ok(None);
         };
-        let has_failed = |run: &Recording| run.evidence.failed_tests().any(|it| it.name == *name);
+        let has_failed =
+            |run: &Recording| run.evidence.failed_tests().next().is_some_and(|it| it.name == *name);
         // A saved failure runs the whole suite, and so did the seed.
         let mut whole = failing.clone();
         let was_narrowed = !std::mem::take(&mut whole.selection.tests).is_empty();

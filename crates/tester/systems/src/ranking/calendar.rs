@@ -17,7 +17,7 @@ impl Inquiry<'_, '_> {
             let without = Some(self.without(Source::Seconds, case));
             return self.conclude(
                 (Likelihood::Unlikely, 0),
-                "a calendar that jumps between tests",
+                "about a second to pass before it begins",
                 case,
                 without,
             );

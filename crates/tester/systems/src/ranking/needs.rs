@@ -22,6 +22,8 @@ pub(super) struct Need {
     pub(super) evidence: Vec<String>,
     pub(super) failing: Case,
     pub(super) passing: Option<Case>,
+    /// The source that makes it unlikely.
+    pub(super) excess: Option<Source>,
     /// Set if other tests decide.
     pub(super) dependence: Option<Box<Dependence>>,
 }
@@ -30,7 +32,7 @@ pub(super) struct Need {
 pub(super) struct Inquiry<'a, 'b> {
     pub(super) trials: &'a mut Trials<'b>,
     pub(super) test: &'a str,
-    tally: &'a Tally,
+    pub(super) tally: &'a Tally,
     /// The plain machine, apart from what the user has fixed.
     pub(super) base: Machine,
 }
@@ -60,7 +62,8 @@ impl Need {
                 .conditions
                 .extend(rank.least.iter().map(|it| format!("The smallest run that fails:\n    {it}")));
         }
-        Ranked { rank, cause, cases: Some((self.failing, self.passing)) }
+        let is_first = trials.earlier(&self.failing).is_some_and(|it| it.first_failure() == Some(&self.test));
+        Ranked { rank, cause, is_first, cases: Some((self.failing, self.passing)) }
     }
 
     pub(super) fn because(mut self, sentence: impl Into<String>) -> Self {
@@ -73,7 +76,14 @@ impl Need {
         self.evidence.extend(later.evidence);
         let (likelihood, degree) = (self.likelihood, self.degree).max((later.likelihood, later.degree));
         let what = format!("{} and {}", self.what, later.what);
-        Self { likelihood, degree, what, evidence: self.evidence, ..later }
+        Self {
+            likelihood,
+            degree,
+            what,
+            evidence: self.evidence,
+            excess: self.excess.or(later.excess),
+            ..later
+        }
     }
 }
 
@@ -81,65 +91,6 @@ impl<'a, 'b> Inquiry<'a, 'b> {
     pub(super) fn new(trials: &'a mut Trials<'b>, test: &'a str, tally: &'a Tally) -> Self {
         let base = machines::base(trials.session.subject, trials.session.settings.machine);
         Self { trials, test, tally, base }
-    }
-
-    /// Examines a few failing seeds, until one shows that the test can fail on an ordinary machine. `None` if the
-    /// budget has ended first.
-    pub(super) fn least_need(mut self, is_large: bool) -> anyhow::Result<Option<Need>> {
-        let mut needs = Vec::new();
-        if let Err(Stop::Error(error)) = self.examine(is_large, &mut needs) {
-            return Err(error);
-        }
-        Ok(needs.into_iter().min_by_key(|it| (it.likelihood, it.degree)))
-    }
-
-    /// Of a large suite, it runs only the test itself if that fails too.
-    fn examine(&mut self, is_large: bool, needs: &mut Vec<Need>) -> Result<(), Stop> {
-        let session = self.trials.session;
-        let cases =
-            || self.tally.failed.iter().map(|&(seed, machine)| Case { machine, ..session.case(seed) });
-        let mut cases: Vec<_> =
-            cases().take(if is_large { SEEDS_ALONE_MAX } else { SEEDS_EXAMINED_MAX }).collect();
-        if is_large && let Some(place) = self.first_failing_alone(&cases)? {
-            let need = self.reduce(self.alone(&cases.remove(place)))?;
-            let is_final = need.likelihood.fails_run();
-            needs.push(need);
-            if is_final {
-                return Ok(());
-            }
-        }
-        for case in cases.into_iter().take(SEEDS_EXAMINED_MAX - needs.len()) {
-            let is_alone = !needs.is_empty() && is_large && self.fails(&self.alone(&case))?;
-            let need = self.reduce(if is_alone { self.alone(&case) } else { case })?;
-            // After a seed with another order, the later ones have that too.
-            let is_final = need.likelihood != Likelihood::Unlikely;
-            needs.push(need);
-            if is_final {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// A test that fails alone whatever happens needs the others, so its failure there is another one.
-    fn first_failing_alone(&mut self, cases: &[Case]) -> Result<Option<usize>, Stop> {
-        for (place, case) in cases.iter().enumerate().filter(|(_, it)| it.machine.value(Source::Order) == 0) {
-            match self.answer(&self.alone(case))? {
-                Answer::Passes => {}
-                Answer::FailsOtherwise => break,
-                Answer::SameFailure => {
-                    let plain = Case { holds: Some(0), machine: self.base, ..self.alone(case) };
-                    return Ok((!self.fails(&plain)?).then_some(place));
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    fn alone(&self, case: &Case) -> Case {
-        let mut case = case.clone();
-        case.selection.tests = vec![self.test.to_owned()];
-        case
     }
 
     pub(super) fn answer(&mut self, case: &Case) -> Result<Answer, Stop> {
@@ -163,10 +114,20 @@ impl<'a, 'b> Inquiry<'a, 'b> {
             None => None,
         };
         let (test, what, failing) = (self.test.to_owned(), what.into(), failing.clone());
-        Ok(Need { test, likelihood, degree, what, evidence: Vec::new(), failing, passing, dependence: None })
+        Ok(Need {
+            test,
+            likelihood,
+            degree,
+            what,
+            evidence: Vec::new(),
+            failing,
+            passing,
+            excess: None,
+            dependence: None,
+        })
     }
 
-    fn reduce(&mut self, whole: Case) -> Result<Need, Stop> {
+    pub(super) fn reduce(&mut self, whole: Case) -> Result<Need, Stop> {
         let unheld = Case { holds: Some(0), ..whole.clone() };
         let plain = Case { machine: self.base, ..unheld.clone() };
         if plain.selection.tests.is_empty()
@@ -180,8 +141,13 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         }
         let mut case = self.least_machine(unheld)?;
         let mut all: Option<Need> = None;
-        for source in self.deviations(case.machine) {
-            let need = self.of_source(source, &case)?;
+        let sources = self.deviations(case.machine);
+        // The first of each pair only shifts what the second decides.
+        let is_incidental =
+            |source| SHIFTS.iter().any(|(one, other)| *one == source && sources.contains(other));
+        for source in sources.iter().copied().filter(|&source| !is_incidental(source)) {
+            let mut need = self.of_source(source, &case)?;
+            need.excess = (need.likelihood == Likelihood::Unlikely).then_some(source);
             case = need.failing.clone();
             all = Some(match all {
                 Some(earlier) => earlier.and(need),
@@ -380,9 +346,9 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         // A schedule that only happens to occur at one speed does not at the next.
         let is_excessive = fails > ORDINARY_SLOWNESS_MAX;
         if !self.fails(&at(2 * fails))? || is_excessive && !self.fails(&at(3 * fails))? {
-            let need =
-                self.conclude((Likelihood::Rare, 0), "a particular timing", &at(fails), Some(at(passes)))?;
-            return Ok(need.because(format!("It fails on {}, but not on every slower one.", slower(fails))));
+            let what = format!("a particular timing, on {}", slower(fails));
+            let need = self.conclude((Likelihood::Rare, 0), what, &at(fails), Some(at(passes)))?;
+            return Ok(need.because("It does not fail on every slower machine."));
         }
         let rank = match fails {
             _ if is_excessive => (Likelihood::Unlikely, fails),
@@ -411,12 +377,10 @@ pub(super) fn slower(factor: u64) -> String {
 }
 
 /// As when a few other programs share each CPU.
-const LOADED_SLOWNESS_MAX: u64 = 4;
+pub(super) const LOADED_SLOWNESS_MAX: u64 = 4;
 /// As on a busy server for CI.
 pub(super) const ORDINARY_SLOWNESS_MAX: u64 = 10;
-const SEEDS_EXAMINED_MAX: usize = 2;
 const PLAIN_SEEDS_MAX: u64 = 6;
-const SEEDS_ALONE_MAX: usize = 8;
 /// Fewer can agree by chance.
 const SEEDS_MIN: usize = 3;
 const INSTANT: &str = "a machine whose work takes no time";
@@ -424,6 +388,8 @@ const WHOLE_ORDERS_MAX: u64 = 4;
 const CHANCE: &str = "certain random numbers or turns of its threads";
 const ACCIDENTS: [Source; 5] =
     [Source::Listings, Source::Addresses, Source::Listeners, Source::Ports, Source::Time];
+const SHIFTS: [(Source, Source); 3] =
+    [(Source::Time, Source::Speed), (Source::Seconds, Source::Speed), (Source::Ports, Source::Listeners)];
 const CURES_MAX: usize = 3;
 /// The value `random` of the source.
 const RANDOM_PORTS: u64 = 1;

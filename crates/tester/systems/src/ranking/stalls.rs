@@ -5,7 +5,7 @@ use std::time::Duration;
 use ovid_search::{Case, LeastHolds, Need as Kind, Source};
 use ovid_suites::totals::Likelihood;
 
-use super::needs::{Inquiry, Need, ORDINARY_SLOWNESS_MAX, Stop, slower};
+use super::needs::{Inquiry, LOADED_SLOWNESS_MAX, Need, ORDINARY_SLOWNESS_MAX, Stop, slower};
 
 impl Inquiry<'_, '_> {
     /// The test fails in the `whole` case, and not without its holds.
@@ -18,11 +18,14 @@ impl Inquiry<'_, '_> {
         };
         let (mut likelihood, mut what) = describe(&least);
         let slowness = case.machine.value(Source::Speed);
+        let is_excessive = slowness > ORDINARY_SLOWNESS_MAX.max(self.base.value(Source::Speed));
         if slowness != self.base.value(Source::Speed) && least.need != Kind::Switch {
             what = format!("{what}, on {}", slower(slowness));
-            if slowness > ORDINARY_SLOWNESS_MAX {
-                likelihood = Likelihood::Unlikely;
-            }
+            likelihood = likelihood.max(match slowness {
+                ..=LOADED_SLOWNESS_MAX => Likelihood::Common,
+                _ if is_excessive => Likelihood::Unlikely,
+                _ => Likelihood::Rare,
+            });
         }
         // A point follows the clock, so it may well survive the other sources.
         let machine = self.base.with(Source::Speed, slowness);
@@ -30,7 +33,8 @@ impl Inquiry<'_, '_> {
         let case = if self.fails(&plainer)? { plainer } else { least.case.clone() };
         self.answer(&case)?;
         let degree = DEGREE_MIN + u64::try_from(least.total.as_millis()).unwrap_or(u64::MAX / 2);
-        self.conclude((likelihood, degree), what, &case, Some(case.without_last_hold()))
+        let need = self.conclude((likelihood, degree), what, &case, Some(case.without_last_hold()))?;
+        Ok(Need { excess: is_excessive.then_some(Source::Speed), ..need })
     }
 }
 

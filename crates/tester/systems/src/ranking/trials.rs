@@ -102,6 +102,10 @@ impl Trial {
         self.failed.iter().find(|it| it.name == test)
     }
 
+    pub(super) fn first_failure(&self) -> Option<&String> {
+        self.failed.first().map(|it| &it.name)
+    }
+
     /// A test that has not run has not passed.
     pub(super) fn answer(&self, test: &str) -> Answer {
         match self.failure(test) {

@@ -11,6 +11,13 @@ impl Kernel {
         self.program.variation.slowness > 0 || self.program.variation.seconds != Seconds::Unaligned
     }
 
+    /// Call this before the running thread names itself. One that a test has started has inherited a name.
+    pub(crate) fn note_naming(&self) {
+        if self.task().name.is_none() && !self.process().language.is_interpreted() {
+            self.shared.speed.begin_test();
+        }
+    }
+
     /// `bytes` begin a write to a file or an output stream.
     pub(crate) fn note_announcement(&mut self, bytes: &[u8]) {
         if !announces_test(bytes) {

@@ -288,9 +288,9 @@ impl Syscall<'_> {
             }
             libc::PR_SET_NAME => {
                 let name = self.call.tracee.read_string(value)?;
+                self.kernel.note_naming();
                 self.kernel.task_mut().name =
                     Some(String::from_utf8_lossy(&name[..name.len().min(15)]).into_owned());
-                self.kernel.shared.speed.begin_test();
                 self.kernel.on_thread_named();
             }
             libc::PR_GET_NAME => {

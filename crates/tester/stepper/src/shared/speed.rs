@@ -112,7 +112,7 @@ impl Shared {
     }
 
     /// Sometimes waits until the clock's millisecond ends. Apart from the start of a test, that takes at most a
-    /// third of the time.
+    /// quarter of the time.
     ///
     /// An event loop rounds the monotonic clock down, so its timer is early if a millisecond ends right after it
     /// is set. A wait there would make up for that. So for this clock it stops just short of the end, which then
@@ -121,14 +121,14 @@ impl Shared {
         let (speed, now_ns, is_calendar) = (&self.speed, self.clock.now(), is_calendar(clock));
         let left_ns = MILLISECOND_NS - (self.clock.origin(clock).unwrap_or(0) + now_ns) % MILLISECOND_NS;
         let next_ns = &speed.next_edges_ns[usize::from(is_calendar)];
-        let may_wait = is_calendar && take_one(&speed.fresh_readings) || now_ns >= next_ns.get();
-        if (may_wait || left_ns <= NEAR_NS) && speed.random.one_in(EDGE_ODDS) {
-            self.clock.spend(if is_calendar || left_ns <= NEAR_NS {
-                left_ns
-            } else if speed.random.one_in(2) {
-                left_ns - NEAR_NS
-            } else {
-                speed.random.below(MILLISECOND_NS)
+        if left_ns <= NEAR_NS || is_calendar && take_one(&speed.fresh_readings) {
+            self.clock.spend(if speed.random.one_in(EDGE_ODDS) { left_ns } else { 0 });
+        } else if now_ns >= next_ns.get() {
+            // A runtime reads its clock so often that every wake-up would be late if each reading had a chance.
+            self.clock.spend(match speed.random.below(4) {
+                0 | 1 => 0,
+                2 => speed.random.below(MILLISECOND_NS),
+                _ => left_ns - if is_calendar { 0 } else { NEAR_NS },
             });
             next_ns.set(self.clock.now() + EDGE_INTERVAL_NS);
         }
@@ -158,5 +158,5 @@ const LONG_LAPS_MAX: u64 = 2;
 const STALE_LAP_ODDS: u64 = 512;
 const FRESH_READINGS: u64 = 24;
 const EDGE_ODDS: u64 = 4;
-const EDGE_INTERVAL_NS: u64 = 4 * MILLISECOND_NS;
+const EDGE_INTERVAL_NS: u64 = 2 * MILLISECOND_NS;
 const NEAR_NS: u64 = 30_000;

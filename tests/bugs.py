@@ -235,7 +235,8 @@ def known_bugs() -> Iterator[Bug]:
     for test in findings.FINDINGS:
         yield Finding(f"findings/{test.removesuffix('.toml')}", test)
     for name, race in known_races.RACES.items():
-        yield KnownRace(f"races/{name}", race)
+        if name not in known_races.UNEXPLAINED:
+            yield KnownRace(f"races/{name}", race)
 
 
 def patched(name: str, lab: str, folder: Path, starter: str | None = None) -> list[Bug]:

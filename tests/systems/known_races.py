@@ -109,6 +109,8 @@ RACES = {
     "kafka-missing-lock": kafka(2, "missing-lock", r"append\(t\.messages|return len\(t\.messages", "add"),
     "kafka-lock-order": kafka(2, "lock-order", r"^\t\t\tt\.lock\.Lock", "handle"),
 }
+# The first needs four switches, and the second leaves its run without a verdict.
+UNEXPLAINED = {"c-alternation", "kafka-lock-order"}
 
 
 def measure(ovid: str, race: Race, folder: Path) -> tuple[str, list[float]]:

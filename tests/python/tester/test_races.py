@@ -54,7 +54,7 @@ class Races(InFolder):
         self.assertEqual(
             len(re.findall(r"counter\.c:17 in increment .*\n +counter\.c:31 in work", self.text)), 2
         )
-        self.assertIn("The window closes between counter.c:17 and counter.c:29", self.text)
+        self.assertIn("window closes between counter.c:17 and counter.c:29", self.text)
         self.assertIn("counter.c:17", self.ovid(*self.command_after("To repeat it"), status=1))
         self.ovid(*self.command_after("The nearest run that passes"), status=0)
         self.put("system.toml", f"longest-hold = 0\n{test}")

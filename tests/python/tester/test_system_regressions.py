@@ -117,7 +117,7 @@ class Saving(InFolder):
 
     def disable_seed(self):
         """Leaves it to the triggers to find the failure."""
-        text = re.sub(r"(only-faults|holds) = .*\n", "", self.file.read_text())
+        text = re.sub(r"(only-faults|holds|hold-point) = .*\n", "", self.file.read_text())
         self.file.write_text(text + 'only-faults = "none"\nholds = 0\n')
 
 

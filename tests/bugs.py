@@ -91,6 +91,9 @@ class Finding(Bug):
     def search(self, seeds: range, hints: list[str]) -> Iterator[str | None]:
         for seed in seeds:
             first = (seed - 1) * findings.SEEDS + 1
+            # Only a release has several seeds. Other seeds may fail by other faults, with other causes.
+            if seed == seeds[0] and len(seeds) > 1 and findings.FAULTY_FUNCTIONS[self.test][1]:
+                findings.search(os.environ["OVID_BIN"], self.test, 1, checks_cause=True)
             failing = None
             # Only a seed that this search would reach anyway is tried first.
             for known in (int(hint.removeprefix("seed ")) for hint in hints):

@@ -53,6 +53,33 @@ FINDINGS = {
     "zodb/kill.toml": r"the counter exists.*keys\W+0",
     "zodb/blobs.toml": r"a committed blob keeps its contents.*bytes\W+0",
 }
+# The function that has each bug, and whether the failure's cause must name it. Debian's and conda-forge's programs
+# are stripped, and a cause shows where a fault does harm, which is not where a recovery goes wrong.
+FAULTY_FUNCTIONS = {
+    "beanstalkd/lost.toml": ("moveone", False),
+    "beanstalkd/zeros.toml": ("filewrjobfull", False),
+    "beanstalkd/sync-error.toml": ("walsync", False),
+    "diskcache/system.toml": ("_transact", True),
+    "dramatiq/system.toml": ("__next__", False),
+    "durus/system.toml": ("store", True),
+    "etcd/revision.toml": ("scheduleCompaction", False),
+    "mosquitto/system.toml": ("handle__publish", False),
+    "mosquitto/unlimited.toml": ("persist__client_msg_restore", False),
+    "nedb/system.toml": ("_removeAsync", False),
+    "paho-mqtt/system.toml": ("_messages_reconnect_reset_out", False),
+    "persist-queue/system.toml": ("_put", False),
+    "persist-queue/power-loss.toml": ("_saveinfo", False),
+    "pysyncobj/system.toml": ("__loadDumpFile", False),
+    "pysyncobj/registers.toml": ("__loadDumpFile", False),
+    "python-redis-lock/system.toml": ("_lock_renewer", False),
+    "saq/system.toml": ("sweep", False),
+    "semidbm/system.toml": ("_load_index_from_fileobj", False),
+    "semidbm/compaction.toml": ("compact", True),
+    "unqlite/system.toml": ("pager_commit_phase1", False),
+    "zodb/system.toml": ("pack", True),
+    "zodb/kill.toml": ("pack", True),
+    "zodb/blobs.toml": ("_blob_storeblob", False),
+}
 
 
 class Failure(Exception):
@@ -117,12 +144,21 @@ def check_without_faults(ovid: str, test: str) -> None:
         raise Failure(f"the test does not pass without faults\n{output}")
 
 
-def search(ovid: str, test: str, first_seed: int, count: int = SEEDS) -> int | None:
+def search(
+    ovid: str, test: str, first_seed: int, count: int = SEEDS, checks_cause: bool = False
+) -> int | None:
     """Returns the first failing seed, if there is one."""
+    function, is_named = FAULTY_FUNCTIONS[test]
+    checks_cause &= is_named
     store = FOLDER / "store" / test.removesuffix(".toml")
     shutil.rmtree(store, ignore_errors=True)
     report = store / "report.json"
-    flags = [f"--seed={first_seed}", f"--seeds={count}", "--shrink-limit=0", "--jobs=1"]
+    flags = [
+        f"--seed={first_seed}",
+        f"--seeds={count}",
+        "--jobs=1",
+        *["--shrink-limit=0"] * (not checks_cause),
+    ]
     status, output = run(
         *pinned(ovid, "test", EXAMPLES / test, *flags, f"--store={store}", f"--json={report}")
     )
@@ -133,7 +169,15 @@ def search(ovid: str, test: str, first_seed: int, count: int = SEEDS) -> int | N
     shown: dict[str, Any] = json.loads(report.read_text())["shown"]
     if not re.search(FINDINGS[test], shown["findings"][0], re.DOTALL):
         raise Failure(f"the message does not match `{FINDINGS[test]}`\n{output}")
+    if checks_cause and function not in functions_in(shown.get("cause", {})):
+        raise Failure(f"the cause does not name `{function}`\n{output}")
     return int(shown["seed"])
+
+
+def functions_in(cause: dict[str, Any]) -> set[str]:
+    """Without their classes and packages."""
+    lines = (line for place in cause.get("places", []) for line in [place["line"], *place["stack"]] if line)
+    return {line["function"].rpartition(".")[2] for line in lines}
 
 
 def reproduce_all(tests: list[str]) -> bool:

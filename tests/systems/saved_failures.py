@@ -164,7 +164,7 @@ def measure(options: argparse.Namespace, name: str, first_seed: int, folder: Pat
     totals = {"saved": 0, "seed": 0, "fresh": 0}
     for place, (title, edit) in enumerate(BUGS[name].edits.items(), 1):
         with edited(folder, edit):
-            (saved,) = test(f"--saved={file}")["saved"]
+            (saved,) = test(f"--saved={file}", "--shrink-limit=0")["saved"]
             fails = {"saved": saved["message"].startswith("still fails")}
             if not options.no_controls:
                 seeds = [f"--seed={first_seed + 10_000 * place}", f"--seeds={budget}", "--crash-points=0"]
@@ -173,7 +173,7 @@ def measure(options: argparse.Namespace, name: str, first_seed: int, folder: Pat
         totals = {way: totals[way] + fails[way] for way in fails}
         print(f"  {title}: {saved['message']}; {fails}", flush=True)
     with edited(folder, BUGS[name].fix):
-        (fixed,) = test(f"--saved={file}")["saved"]
+        (fixed,) = test(f"--saved={file}", "--shrink-limit=0")["saved"]
     print(f"  of {len(BUGS[name].edits)} edits: {totals}\n  the fix: {fixed['message']}", flush=True)
 
 

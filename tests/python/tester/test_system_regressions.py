@@ -109,8 +109,9 @@ class Saving(InFolder):
         self.assertIn(f"Saved as ovid-regressions/{self.file.name}", shown["text"])
         return shown
 
-    def saved(self, *words, status):
-        return self.report("--saved", self.file, "--jobs=1", *words, status=status)
+    def saved(self, *words, status, shrink_limit=0):
+        flags = ["--saved", self.file, "--jobs=1", f"--shrink-limit={shrink_limit}"]
+        return self.report(*flags, *words, status=status)
 
     def message(self, *words, status):
         return self.saved(*words, status=status)["saved"][0]["message"]
@@ -260,8 +261,9 @@ class Files(Saving):
         self.assertIn("the file checks a fix with", shown["text"])
 
     def test_a_saved_failure_runs_first_and_is_in_the_reports(self):
-        shown = self.find()
+        shown = self.find("--shrink-limit=0")
         report = self.report(ON, "--seed=5000", "--seeds=9", "--junit=junit.xml", status=1)
+        self.assertRegex(report["shown"]["text"], r"^Cause: n\d was killed")
         self.assertEqual([seed["hash"] for seed in report["seeds"]], [shown["hash"]])
         self.assertEqual(
             (report["saved"][0]["replay"][:40], self.files()), (shown["replay"][:40], [self.file])
@@ -293,12 +295,12 @@ class Files(Saving):
         self.assertEqual([it["valid"] for it in merged["saved"]], ["invalid"])
 
     def test_a_file_that_cannot_run_is_never_a_pass(self):
-        self.find()
+        self.find("--shrink-limit=0")
         name = self.file.relative_to(self.folder)
         with edited(self.folder, (name, "\n", "\r\n")), edited(self.folder, (name, "^", "\ufeff")):
             self.saved(status=1)
         for *edit, message in [
-            (name, "version = 1", "version = 4\nnew = 1", ":2: a later version"),
+            (name, "version = 1", "version = 99\nnew = 1", ":2: a later version"),
             (name, r"(?s)\[run.*", "", "`run` is missing"),
             (name, r"(?s).+", "", "`version` is missing"),
             (name, "attempts", "<<<<<<< HEAD\nattempts", "invalid TOML"),

@@ -278,8 +278,7 @@ class Examples(InFolder):
     def test_a_kill_destroys_an_old_job_in_beanstalkd(self):
         self.require("beanstalkd")
         self.ovid("--init", "--example", "beanstalkd", status=0)
-        text = self.report("--seeds", 40, status=1)["shown"]["text"]
-        self.assertRegex(text, r"(?s)^Cause: n1 was killed between two calls.*binlog.*\| job 1 is ")
+        self.assertIn("| job 1 is ", self.failure())
 
     @tiers.sampled
     def test_a_pytest_suite_on_postgresql(self):

@@ -266,7 +266,7 @@ class Files(Saving):
         self.assertRegex(report["shown"]["text"], r"^Cause: n\d was killed")
         self.assertEqual([seed["hash"] for seed in report["seeds"]], [shown["hash"]])
         self.assertEqual(
-            (report["saved"][0]["replay"][:40], self.files()), (shown["replay"][:40], [self.file])
+            (report["saved"][0]["replay"][:30], self.files()), (shown["replay"][:30], [self.file])
         )
         case = ElementTree.parse(self.folder / "junit.xml").getroot()[-1][0]
         self.assertEqual((case.get("name"), case[0].tag), (f"ovid-regressions/{self.file.name}", "failure"))

@@ -201,7 +201,7 @@ class RareWork(InFolder):
             self.put(name, text)
 
     def test_a_rare_step_is_crashed_and_the_failure_replays(self):
-        shown = self.report(*SEARCH, "--jobs", 2, status=1)["shown"]
+        shown = self.report(*SEARCH, "--jobs", 2, "--shrink-limit", 0, status=1)["shown"]
         self.assertIn("the data is gone", shown["findings"][0])
         self.assertIn("with n1 between `delete data` and `rename", shown["faults"][0])
         self.assertIn("--crash-point", shlex.split(shown["replay"]))

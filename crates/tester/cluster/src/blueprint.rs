@@ -14,6 +14,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -97,6 +98,10 @@ pub struct Containers {
     /// What runs in place of an image, by the image's name with its tag.
     pub commands: SortedMap<String, Command>,
     pub line: usize,
+    /// Whether the runs must show how many of the spares get faults.
+    pub lacks_count: bool,
+    /// The highest spare that any run has given to a container other than a reaper, or 0.
+    pub last_used: AtomicU32,
 }
 
 /// What the cluster must know about the commands that run beside the servers.
@@ -157,6 +162,13 @@ impl Blueprint {
     /// Whether the test's hosts have the stand-in for `docker`.
     pub(crate) fn has_docker(&self) -> bool {
         self.compose.is_some() || !self.containers.spares.is_empty()
+    }
+
+    /// Each sidecar, with the server whose network namespace it has.
+    pub(crate) fn sidecars(&self) -> Vec<(u32, u32)> {
+        let services = || self.servers.iter().filter_map(|it| Some((it.id, it.service.as_ref()?)));
+        let owner = |name: &String| services().find(|(_, it)| it.container_name == *name).map(|it| it.0);
+        services().filter_map(|(id, it)| Some((id, owner(it.network_owner.as_ref()?)?))).collect()
     }
 
     pub(crate) fn is_spare(&self, host: u32) -> bool {

@@ -48,6 +48,7 @@ use serde_json::{Value, json};
 
 pub use self::commands::Finished;
 use self::controls::{Cause, Orders};
+use self::docker::api::Clients;
 use self::docker::daemon::Daemon;
 pub use self::events::News;
 use self::exec::Execution;
@@ -103,10 +104,13 @@ pub struct Cluster<'a> {
     cuts: SortedMap<Cause, (Vec<(u32, u32)>, links::Cut)>,
     /// The host and the number of each request of `ovid-control` that waits for its turn.
     control_requests: VecDeque<(u32, u64)>,
+    /// Describes the first of those that was wrong.
+    misuse: Option<String>,
     watcher: Option<Rc<RefCell<dyn Watcher>>>,
     quorum: Option<injection::quorum::Awaiting>,
     recovery: Recovery,
     docker: Daemon,
+    clients: Clients,
     startup: Startup,
     probes: Vec<Probe>,
 }
@@ -139,10 +143,20 @@ struct Node {
     output_bytes: u64,
     /// How many lines of standard output its latest command had completed at each time.
     line_times: Vec<(usize, Time)>,
+    /// What a container's processes have printed, in order.
+    pieces: Vec<Piece>,
     /// Its files when the system became ready, if a fault may damage one.
     inventory: Inventory,
     /// What a client was sent before the load, which it needs again after a restart.
     introduction: Vec<u8>,
+}
+
+/// A part of one of the logs of a start.
+struct Piece {
+    start: u32,
+    at: Time,
+    stream: usize,
+    length: usize,
 }
 
 /// What faults have done to a host.
@@ -214,6 +228,7 @@ impl<'a> Cluster<'a> {
                     status: Status::default(),
                     networks: networks(blueprint, host),
                     line_times: Vec::new(),
+                    pieces: Vec::new(),
                     is_installed: false,
                     had_port: false,
                     was_healthy: false,
@@ -246,10 +261,12 @@ impl<'a> Cluster<'a> {
             last_messages: Default::default(),
             cuts: SortedMap::new(),
             control_requests: VecDeque::new(),
+            misuse: None,
             watcher: None,
             quorum: None,
             recovery: Recovery::default(),
             docker: Daemon::new(blueprint),
+            clients: Clients::default(),
             startup: Startup::default(),
             probes: Vec::new(),
         };
@@ -262,8 +279,11 @@ impl<'a> Cluster<'a> {
     fn publish_names_and_ports(&self) {
         self.hosts().into_iter().for_each(|host| self.apply_networks(host));
         let (all, names) = (self.hosts(), self.surroundings.names.clone());
-        let published = self.blueprint.layout.published.clone();
+        let (published, sidecars) = (self.blueprint.layout.published.clone(), self.blueprint.sidecars());
         self.engine.call((), move |engine| {
+            for &(host, owner) in &sidecars {
+                engine.network().add_sidecar(host, owner);
+            }
             engine.network().set_names(names.clone());
             for &host in all.iter().filter(|&&host| !hosts::is_server(host)) {
                 for (&port, &target) in &published {
@@ -432,6 +452,9 @@ impl<'a> Cluster<'a> {
         self.tell(News::Observed(format!("traffic {}", self.engine.call((), |engine| engine.fingerprint()))));
         if self.blueprint.has_clients() && self.is_obstructed() {
             self.seen.obstruction = Some(OBSTRUCTION.to_owned());
+        }
+        if let Some(text) = self.misuse.take() {
+            self.tell(News::Abandoned(Some(text)));
         }
         self.record("finish", &json!({}));
         for host in self.hosts() {

@@ -11,6 +11,7 @@ mod holds;
 mod incidents;
 mod line_log;
 mod look;
+mod serving;
 mod snapshot;
 mod stacks;
 mod stop;
@@ -36,6 +37,8 @@ use self::holds::Holds;
 use self::incidents::Incidents;
 use self::line_log::LineLog;
 pub use self::look::{Look, NamedHost, Sight};
+pub use self::serving::ClientEvent;
+use self::serving::Serving;
 pub use self::snapshot::Snapshot;
 use self::stop::Stop;
 use crate::call_log::CallLog;
@@ -75,6 +78,7 @@ pub struct Engine {
     /// The host of each command that runs.
     commands: SortedMap<u64, u32>,
     commands_started: u64,
+    serving: Serving,
     stalls: Rng,
     holds: Holds,
     collisions: Collisions,
@@ -112,6 +116,8 @@ pub enum Event {
     CommandOutput(u64, Stream, Vec<u8>),
     /// Its first process has exited, or has been killed with its host. This happens once for each command.
     CommandExited(u64, ExitStatus),
+    /// The news of the connection with this number to a port on which the caller [listens](Engine::listen).
+    Client(u64, ClientEvent),
     Notice(Notice),
     /// While the run is watched: a step has sent messages or used the disk. The messages are still on the
     /// wire.
@@ -173,6 +179,7 @@ impl Engine {
             digests: Vec::new(),
             commands: SortedMap::new(),
             commands_started: 0,
+            serving: Serving::default(),
             stalls: Rng::new(hash(&(settings.seed, "stalls"))),
             holds: Holds::default(),
             collisions: Collisions::default(),
@@ -395,6 +402,9 @@ impl Engine {
     /// the run [has stopped](Engine::is_stopped) instead.
     pub fn advance(&mut self, end: Time) -> bool {
         self.serve_gdb();
+        if self.serve_clients() {
+            return true;
+        }
         let next = self.next_due().map_or(end, |due| due.min(end));
         if self.stops_before(next) {
             return false;

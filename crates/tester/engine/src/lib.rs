@@ -39,7 +39,7 @@ pub use self::call_log::{CallLog, Comparison};
 pub use self::console::Console;
 pub use self::debugger::{Attach, DEBUG_PORT, Debugger};
 pub use self::engine::debugging::Debugging;
-pub use self::engine::{Engine, Event, Exchange, Look, NamedHost, Settings, Sight, Snapshot};
+pub use self::engine::{ClientEvent, Engine, Event, Exchange, Look, NamedHost, Settings, Sight, Snapshot};
 pub use self::journal::{Journal, RewindError};
 pub use self::moment::Moment;
 pub use self::network::{Attachment, Miss, NAME_SERVER, Network};

@@ -4,6 +4,7 @@
 //! [`timeouts`] has its timers. [`udp`] carries datagrams, and [`dns`] answers those that ask for a name.
 //! [`subnets`] keeps the hosts of different networks apart, and [`neighbours`] handles vacant addresses.
 //! [`parking`] delays packets until further notice, and [`misses`] lists the attempts that have failed.
+//! [`sidecars`] share the addresses and ports of another host.
 //!
 //! An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the call that
 //! sends it. Any other waits for the end of the step, and then takes its link.
@@ -21,6 +22,7 @@ mod parking;
 mod pipe;
 mod ports;
 mod retraction;
+mod sidecars;
 mod socket;
 mod subnets;
 mod tcp;
@@ -62,6 +64,8 @@ pub struct Network {
     zone: Option<Zone>,
     unpowered: SortedSet<u32>,
     detours: SortedMap<Ipv4Addr, u32>,
+    /// Each with the host whose network namespace it has.
+    sidecars: SortedMap<u32, u32>,
     links: SortedMap<(u32, u32), Link>,
     /// The parked links, with their datagrams.
     parked: SortedMap<(u32, u32), Vec<Datagram>>,
@@ -126,6 +130,8 @@ struct Host {
     has_release: bool,
     last_dialled: Option<SocketAddr>,
     has_reached_peer: bool,
+    /// How many of its next replies are lost.
+    lost_replies: u32,
     misses: Vec<Miss>,
 }
 
@@ -166,6 +172,7 @@ impl Network {
             zone: None,
             unpowered: SortedSet::new(),
             detours: SortedMap::new(),
+            sidecars: SortedMap::new(),
             links: SortedMap::new(),
             parked: SortedMap::new(),
             sockets: BTreeMap::new(),
@@ -208,6 +215,7 @@ impl Network {
             has_release: false,
             last_dialled: None,
             has_reached_peer: false,
+            lost_replies: 0,
             misses: Vec::new(),
         });
     }
@@ -247,7 +255,9 @@ impl Network {
     ) {
         let before = self.cut_links();
         for ends in links {
-            change(ends, &mut self.link(ends).faults);
+            if !self.are_mates(ends) {
+                change(ends, &mut self.link(ends).faults);
+            }
         }
         let pairs = self.cut_links();
         if pairs == before {
@@ -292,7 +302,8 @@ impl Network {
     /// Resets the connections that use one of the selected links, at both ends and at once. The datagrams
     /// that are parked there are lost too.
     pub fn reset(&mut self, selects: impl Fn((u32, u32)) -> bool) {
-        for id in self.connections(|(from, to)| selects((from, to)) || selects((to, from))) {
+        let is_hit = |(from, to)| (selects((from, to)) || selects((to, from))) && !self.are_mates((from, to));
+        for id in self.connections(is_hit) {
             self.reset_by_fault(id);
         }
         self.lose_parked_datagrams(|(from, to)| selects((from, to)) || selects((to, from)));

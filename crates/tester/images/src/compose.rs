@@ -28,6 +28,7 @@ use serde::Deserialize;
 
 use self::fields::Fields;
 use self::mounts::Storage;
+pub use self::mounts::tmpfs;
 use self::networks::Networks;
 pub use self::networks::{default_pools, parse_subnet, subnet_of};
 use crate::container::Container;
@@ -66,6 +67,8 @@ pub struct Service {
     pub networks: Vec<Attachment>,
     /// Those of them that the file chooses.
     pub fixed_addresses: Vec<Ipv4Addr>,
+    /// With `network_mode: service:`, the container whose addresses and ports it shares.
+    pub network_owner: Option<String>,
     /// Its published TCP ports, each as the tests' port and its own.
     pub ports: Vec<(u16, u16)>,
     /// Whether the service or its image names any port.

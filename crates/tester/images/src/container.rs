@@ -113,6 +113,18 @@ impl Container {
         }
     }
 
+    /// Takes a `Healthcheck` of the Engine API. What that leaves out stays as in the image.
+    pub fn set_health(&mut self, given: &serde_json::Value) -> anyhow::Result<()> {
+        let mut settings = serde_json::to_value(self.image.defaults.health.clone().unwrap_or_default())?;
+        for (key, value) in given.as_object().into_iter().flatten() {
+            if !value.is_null() && *value != 0 && value.as_array().is_none_or(|it| !it.is_empty()) {
+                settings[key] = value.clone();
+            }
+        }
+        self.health = HealthCheck::new(&serde_json::from_value(settings)?)?;
+        Ok(())
+    }
+
     /// The anonymous volumes that its image asks for.
     pub fn image_volumes(&self) -> impl Iterator<Item = RootMount> {
         let mut paths = self.image.defaults.standard.volumes().clone().unwrap_or_default();
@@ -197,6 +209,18 @@ impl FromStr for Restart {
             _ => bail!("`{text}` is not a restart policy"),
         })
     }
+}
+
+pub fn change_capabilities(root: &mut Root, added: &[String], dropped: &[String]) -> anyhow::Result<()> {
+    let bits = |names: &[String]| {
+        names.iter().try_fold(0, |all, name| {
+            anyhow::Ok(all | Root::capability(name).with_context(|| format!("`{name}` is not a capability"))?)
+        })
+    };
+    let (added, dropped) = (bits(added)?, bits(dropped)?);
+    let adds_all = Root::capability("ALL") == Some(added);
+    root.capabilities = if adds_all { added & !dropped } else { root.capabilities & !dropped | added };
+    Ok(())
 }
 
 /// The number of a signal such as `SIGQUIT`, `quit`, `3` or `SIGRTMIN+3`.

@@ -28,9 +28,9 @@ use ovid_engine::FileAttributes;
 use serde::{Deserialize, Serialize};
 
 use self::archive::{Archive, Origin};
-pub use self::catalog::Defaults;
+pub(crate) use self::catalog::HealthDefaults;
+pub use self::catalog::{Defaults, architecture};
 use self::catalog::{Entry, Reference};
-pub(crate) use self::catalog::{HealthDefaults, architecture};
 use self::layers::Tree;
 pub use self::pruning::prune;
 use self::unpacking::Unpacked;
@@ -43,6 +43,8 @@ pub struct Images {
     pub paths: Option<Vec<PathBuf>>,
     /// The names that the images in some of the paths get in place of their own.
     names: Vec<(String, PathBuf)>,
+    /// Whether an image that is not in the paths may come from Docker, Podman or the cache.
+    looks_further: bool,
     /// The largest size of one image, or of a compressed archive, when it is unpacked.
     bytes_max: u64,
     state: Mutex<State>,
@@ -55,6 +57,7 @@ pub struct Image {
     pub created: Option<jiff::Timestamp>,
     pub defaults: Defaults,
     pub root: ovid_engine::Image,
+    entry: Entry,
     folder: PathBuf,
     tree: Arc<Tree>,
     /// Keeps it in the cache.
@@ -80,7 +83,7 @@ struct State {
 
 impl Images {
     pub fn new(paths: Option<Vec<PathBuf>>, bytes_max: u64) -> Self {
-        Self { paths, names: Vec::new(), bytes_max, state: Mutex::default() }
+        Self { paths, names: Vec::new(), looks_further: false, bytes_max, state: Mutex::default() }
     }
 
     /// Takes the values of `--images`.
@@ -92,6 +95,11 @@ impl Images {
             images.paths.get_or_insert_default().push(named.map_or(value.as_str(), |it| it.1).into());
         }
         images
+    }
+
+    /// Like [`Images::given`], followed by whatever else the machine has.
+    pub fn of_machine(values: &[String]) -> Self {
+        Self { looks_further: true, ..Self::given(values, MIB_MAX << 20) }
     }
 
     /// Unpacks the image unless the cache has it. A name gives the same result for the whole session.
@@ -109,6 +117,7 @@ impl Images {
             }
             None => self.find_local(name, &mut state)?,
         };
+        let image = if self.looks_further { self.find_further(name, image, &mut state)? } else { image };
         Ok(state.found.entry(name.to_owned()).or_insert(image.map(Arc::new)).clone())
     }
 
@@ -158,6 +167,25 @@ impl Images {
         Ok(archive)
     }
 
+    /// The cache comes last, because a name may stand for a newer image by now.
+    fn find_further(
+        &self,
+        name: &str,
+        saved: Option<Image>,
+        state: &mut State,
+    ) -> anyhow::Result<Option<Image>> {
+        let origin = Origin::Cache(Reference::parse(name).digest.unwrap_or_else(|| tagged(name)));
+        if let Some(image) = saved.map_or_else(|| self.find_local(name, state), |it| Ok(Some(it)))? {
+            // A cache may be read-only.
+            let _ = cache::store_catalog(&origin.to_string(), std::slice::from_ref(&image.entry));
+            return Ok(Some(image));
+        }
+        let archive = Archive::open(origin, self.bytes_max);
+        let image = archive.and_then(|it| choose(name, &entries(&[it]).collect::<Vec<_>>())).ok().flatten();
+        Ok(image
+            .inspect(|_| print_note(&format!("Note: only ovid's cache has {name}, from an earlier test."))))
+    }
+
     fn find_local(&self, name: &str, state: &mut State) -> anyhow::Result<Option<Image>> {
         ensure!(!name.starts_with('-'), "`{name}` is not the name of an image");
         let mut refusals = String::new();
@@ -192,7 +220,7 @@ impl Image {
     }
 
     /// The folder at a path, if the image has one.
-    pub(crate) fn part(&self, path: &Path) -> Option<ovid_engine::Image> {
+    pub fn part(&self, path: &Path) -> Option<ovid_engine::Image> {
         let path = self.tree.resolve(path).ok()?;
         self.tree.get(&path).filter(|node| node.kind == node::Kind::Folder)?;
         self.root.part(&path).ok()
@@ -223,6 +251,7 @@ impl Image {
             created,
             defaults: entry.defaults.clone(),
             root,
+            entry: entry.clone(),
             folder,
             tree,
             _claim: claim,

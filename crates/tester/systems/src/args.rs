@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use clap::Args;
 use clap::builder::ArgPredicate;
-use ovid_cluster::{NodeFiles, Room, SECONDS_MAX};
+use ovid_cluster::{Kind, NodeFiles, Room, SECONDS_MAX};
 use ovid_search::{
     CrashPoint, DebugArgs, Machine, Measured, Numbers, RunHash, Seeds, Selection, Settings, Shard,
 };
@@ -78,6 +78,20 @@ pub struct SystemArgs {
     #[arg(long, requires = "command", conflicts_with_all = ["shard", "saved", "for_grader"])]
     #[arg(help_heading = "Suites and Compose projects")]
     pub(crate) compare: bool,
+    /// Inject these faults into the containers that COMMAND starts, such as reset,kill,pause
+    #[arg(
+        long,
+        value_name = "KINDS",
+        value_delimiter = ',',
+        requires = "command",
+        conflicts_with = "for_grader"
+    )]
+    #[arg(help_heading = "Suites and Compose projects")]
+    pub(crate) faults: Vec<Kind>,
+    /// Look for the images of COMMAND first in this archive or OCI layout, or replace the file's `images`.
+    /// Can be repeated [default with a COMMAND: images.tar, if it exists]
+    #[arg(long, value_name = "[NAME=]PATH", help_heading = "Suites and Compose projects")]
+    pub(crate) images: Vec<String>,
     /// The start of the calendar, such as 2030-06-01 [default: as in the file, or with a COMMAND, the
     /// midnight after the last change to the folder's files]
     #[arg(long, value_parser = date::parse)]
@@ -165,10 +179,6 @@ pub struct SystemArgs {
     /// For the grader, which repeats failures itself: run each seed once
     #[arg(long, hide = true)]
     pub(crate) for_grader: bool,
-    /// For the grader: the absolute paths that replace the file's `images`, each perhaps with a name for its
-    /// image
-    #[arg(long, hide = true, value_name = "[NAME=]PATH")]
-    pub(crate) images: Vec<String>,
     /// For the grader: the saved configuration of the file's Compose project
     #[arg(long, hide = true, value_name = "FILE")]
     pub(crate) compose: Option<PathBuf>,
@@ -251,7 +261,8 @@ impl SystemArgs {
             ensure!(is_found, "cannot find the program `{program}`");
         }
         let mut system = match self.command_line() {
-            Some(line) => System::of_suite(&line),
+            Some(line) if self.for_grader => System::of_suite(&line),
+            Some(line) => System::of_command(&line, &self.faults, &self.images),
             None => System::read(
                 &self.file,
                 Permissions {

@@ -219,7 +219,7 @@ impl Evidence {
         let malformed = seen.malformed.take().map(|(host, what)| Gap::MalformedRecord { host, what });
         self.gap = self.gap.take().or(malformed);
         self.add_tests(system, log);
-        let Some(last) = marks.last().filter(|_| system.has_test() && !system.servers.is_empty()) else {
+        let Some(last) = marks.last().filter(|_| system.has_test() && system.has_servers()) else {
             return;
         };
         let [sent, received] = exchanged(last, |host| host >= CHECKER || system.test_hosts.runs_in(host));

@@ -12,6 +12,7 @@ mod server;
 mod services;
 mod suite;
 mod test;
+mod testcontainers;
 mod workload;
 
 use std::hash::{Hash as _, Hasher as _};
@@ -110,9 +111,14 @@ impl System {
 
     /// A system that has only a suite.
     pub(crate) fn of_suite(line: &str) -> Self {
+        Self::of_suite_with(line, "")
+    }
+
+    /// `keys` are further lines of the file that the suite stands for.
+    fn of_suite_with(line: &str, keys: &str) -> Self {
         // This leaves time for the ten minutes after which Go reports a test that hangs.
-        let source = "test = { suite = 'true', timeout = 900 }";
-        let mut system = Self::parse(source, Path::new("")).expect("the text is valid");
+        let source = format!("{keys}test = {{ suite = 'true', timeout = 900 }}");
+        let mut system = Self::parse(&source, Path::new("")).expect("the text is valid");
         let own = system.test.suite.iter_mut().flat_map(|suite| &mut suite.command);
         // The line has no placeholders, so it bypasses the parser.
         for command in own.chain(system.test.commands.iter_mut().map(|(_, command)| command)) {
@@ -121,7 +127,7 @@ impl System {
         system.cluster.test_hosts = system.test.hosts(None);
         system.cluster.has_file = false;
         let mut digest = FixedHasher::default();
-        digest.write(line.as_bytes());
+        digest.write([keys, line].concat().as_bytes());
         Self { digest: digest.finish(), inherits: true, ..system }
     }
 
@@ -132,8 +138,7 @@ impl System {
 
     /// How long a thread may be held between two system calls.
     pub(crate) fn longest_hold(&self) -> Duration {
-        let may_pause =
-            !self.servers.is_empty() && self.servers.iter().all(|it| it.faults.contains(&Kind::Pause));
+        let may_pause = self.has_servers() && self.servers.iter().all(|it| it.faults.contains(&Kind::Pause));
         let with_pauses = self.longest_fault.min(5 * LONGEST_HOLD);
         self.longest_hold.unwrap_or(if may_pause { with_pauses } else { LONGEST_HOLD })
     }
@@ -152,6 +157,11 @@ impl System {
         self.longest_hold.is_none() && seed % 4 == 3
     }
 
+    /// The containers of a suite without a file are a part of that suite, unless they get faults.
+    pub(crate) fn has_servers(&self) -> bool {
+        self.servers.iter().any(|server| self.has_file || !server.faults.is_empty())
+    }
+
     /// Whether it only runs a suite, without servers or faults.
     pub(crate) fn is_plain_suite(&self) -> bool {
         self.test.suite.is_some() && self.choices() == Choices { requests: false, faults: false }
@@ -159,7 +169,7 @@ impl System {
 
     /// Without servers and checks, a single suite is the whole test, so a search cannot leave it out.
     pub(crate) fn choices(&self) -> Choices {
-        let is_whole_test = self.servers.is_empty()
+        let is_whole_test = !self.has_servers()
             && !self.test.has_checks()
             && self.test.drivers_max() == 1
             && self.test.drivers(0).iter().all(Driver::is_suite);

@@ -62,7 +62,7 @@ fn server_folder(
 ) -> anyhow::Result<ServerFolder> {
     let unreadable = || format!("cannot read the --server-folder {}", given.display());
     let own = given.canonicalize().with_context(unreadable)?;
-    ensure!(!system.servers.is_empty(), "--server-folder needs a file with [servers]");
+    ensure!(system.has_servers(), "--server-folder needs a file with [servers]");
     let inputs = [source.to_owned(), args.file.clone()].into_iter();
     let inputs = inputs.chain(system.test.folder.iter().map(|template| source.join(template)));
     let mut hidden = omissions.outputs.clone();

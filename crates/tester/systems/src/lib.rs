@@ -15,6 +15,7 @@
 mod args;
 mod attempt;
 mod causes;
+mod census;
 mod coverage;
 mod date;
 mod debugging;
@@ -149,6 +150,7 @@ fn with_session<T>(
     folders::attach(args, &mut system, scratch.path())?;
     let mut args = args.clone();
     args.tests = secrets::restored(&system.redaction, &args.tests)?;
+    census::take(&args, &mut system, &stop)?;
     let session = Session::new(args.settings(&system), &system, scratch, &stop)?;
     work(&args, &session).map_err(|error| secrets::redact_error(&system.redaction, error))
 }

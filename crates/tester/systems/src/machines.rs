@@ -42,7 +42,7 @@ pub(crate) fn for_replay(system: &System, case: &Case) -> Machine {
 pub(crate) fn scope(system: &System) -> Scope {
     if system.machines.is_graded {
         Scope::Lab
-    } else if system.is_plain_suite() && system.servers.is_empty() {
+    } else if system.is_plain_suite() && !system.has_servers() {
         Scope::Suite
     } else {
         Scope::Servers

@@ -27,6 +27,10 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
     let attempt = Attempt::of(case);
     words.push(attempt.as_ref().map_or_else(|| format!("--seed {}", case.seed), |it| it.flags()));
     words.extend((!args.omit.is_empty()).then(|| format!("--omit {}", quoted(&args.omit.join(",")))));
+    let kinds: Vec<_> = args.faults.iter().map(|&kind| system.fault_name(kind)).collect();
+    words.extend((!kinds.is_empty()).then(|| format!("--faults {}", kinds.join(","))));
+    words
+        .extend(args.images.iter().filter(|_| !args.for_grader).map(|it| format!("--images {}", quoted(it))));
     words.extend(args.tests.iter().map(|name| format!("--test {}", quoted(name))));
     words.extend(variation(system, case).map(|(flag, value)| format!("{flag} {value}")));
     if args.date.is_some() || system.inherits && !system.has_date {

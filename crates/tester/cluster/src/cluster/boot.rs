@@ -20,6 +20,9 @@ impl<'a> Context<'a> {
     pub async fn start_servers(&self) -> anyhow::Result<()> {
         let blueprint = self.blueprint();
         self.spawn(self.clone().serve_controls());
+        if blueprint.has_docker() {
+            self.spawn(self.clone().serve_api());
+        }
         self.supervise_all();
         for id in blueprint.image_ids() {
             self.cluster().tell(News::Observed(format!("image {id}")));

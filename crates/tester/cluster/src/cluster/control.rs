@@ -11,7 +11,7 @@ use clap::Parser as _;
 use ovid_agent::text::printable;
 use ovid_engine::links::Cut;
 
-use self::request::{Request, Start};
+use self::request::{Direction, Request, Start};
 use super::controls::Cause;
 use super::mailbox::{Caller, DOCKER_NAMES, MISUSED, Reply};
 use super::tasks::Context;
@@ -136,13 +136,13 @@ impl Cluster<'_> {
         Ok((request, groups))
     }
 
-    /// A wrong use is not the system's fault, so a failure after it is inconclusive.
+    /// A wrong use is not the system's fault, and a test that ignores it may pass without its fault.
+    /// So the run has no verdict.
     fn note_refusal(&mut self, words: &[String], reply: &Reply) {
         if reply.status == MISUSED {
             let line: String = printable(&words.join(" "), "").chars().take(LINE_CHARS_MAX).collect();
-            let text =
-                format!("The test has used {CONTROL_PROGRAM} wrongly, which may be the cause: `{line}`.");
-            self.seen.obstruction.get_or_insert(text);
+            self.misuse.get_or_insert(format!("The test has used {CONTROL_PROGRAM} wrongly: `{line}`."));
+            self.seen.obstruction.get_or_insert("The wrong use may be the cause of the failure.".to_owned());
         }
     }
 
@@ -151,7 +151,9 @@ impl Cluster<'_> {
         let has_effect = match request {
             Request::Start(_) => ids.iter().any(|&id| self.orders(id).is_stopped),
             Request::Resume(_) => ids.iter().any(|&id| self.orders(id).is_paused),
-            Request::Connect(_) => ids.iter().any(|&id| self.cuts.contains_key(&Cause::Disconnection(id))),
+            Request::Connect(_) => {
+                ids.iter().flat_map(|&id| Cause::around(id)).any(|it| self.cuts.contains_key(&it))
+            }
             Request::Heal => self.cuts.keys().any(|cause| cause.is_of_test()),
             Request::Wipe(_) => ids.iter().any(|&id| self.node(id).is_installed),
             Request::Partition { groups } => groups.len() > 1 || ids.len() < self.blueprint.servers.len(),
@@ -182,7 +184,14 @@ impl Cluster<'_> {
                 let links = others.flat_map(|other| [(id, other), (other, id)]).collect();
                 self.cut_links(Cause::Disconnection(id), links, Cut::Drop);
             }
-            Request::Connect(_) => self.restore_links(Cause::Disconnection(id)),
+            Request::Cut { direction, .. } => {
+                let (others, is_outgoing) = (self.hosts().into_iter(), *direction == Direction::From);
+                let link = |other| if is_outgoing { (id, other) } else { (other, id) };
+                let links = others.filter(|&other| other != id).map(link).collect();
+                self.cut_links(Cause::OneWay(id, is_outgoing), links, Cut::Drop);
+            }
+            Request::Connect(_) => Cause::around(id).into_iter().for_each(|it| self.restore_links(it)),
+            &Request::LoseReplies { count, .. } => self.lose_replies(id, count),
             Request::Delay { milliseconds, .. } => {
                 self.conditions(id).ordered_delay_ms = *milliseconds;
                 self.apply_delay(id);
@@ -193,6 +202,19 @@ impl Cluster<'_> {
             Request::Start(_) | Request::Partition { .. } | Request::Heal => {}
         }
         Ok(())
+    }
+
+    /// A new container must not inherit what the test has done to the links of its server.
+    pub(super) fn forget_network_orders(&mut self, id: u32) {
+        Cause::around(id).into_iter().for_each(|cause| self.restore_links(cause));
+        self.lose_replies(id, 0);
+        if std::mem::take(&mut self.conditions(id).ordered_delay_ms) > 0 {
+            self.apply_delay(id);
+        }
+    }
+
+    fn lose_replies(&self, id: u32, count: u32) {
+        self.engine.call((id, count), move |engine| engine.network().lose_replies(id, count));
     }
 
     fn partition(&mut self, groups: &[Vec<u32>]) {

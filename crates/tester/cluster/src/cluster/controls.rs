@@ -40,6 +40,8 @@ pub(crate) enum Cause {
     Fault(u64),
     Partition,
     Disconnection(u32),
+    /// Of all that a server sends with `true`, and otherwise of all that it is sent.
+    OneWay(u32, bool),
 }
 
 impl Orders {
@@ -52,6 +54,11 @@ impl Orders {
 }
 
 impl Cause {
+    /// Those by which the test cuts off one server.
+    pub(crate) fn around(id: u32) -> [Self; 3] {
+        [Self::Disconnection(id), Self::OneWay(id, false), Self::OneWay(id, true)]
+    }
+
     pub(crate) fn is_of_test(self) -> bool {
         !matches!(self, Self::Fault(_))
     }
@@ -310,8 +317,18 @@ impl Cluster<'_> {
         }
     }
 
-    /// Cuts these links, in place of those that the same cause has cut before.
-    pub(crate) fn cut_links(&mut self, cause: Cause, links: Vec<(u32, u32)>, cut: Cut) {
+    /// Cuts these links, in place of those that the same cause has cut before. A container and its sidecars
+    /// have their links in common.
+    pub(crate) fn cut_links(&mut self, cause: Cause, mut links: Vec<(u32, u32)>, cut: Cut) {
+        let sidecars = self.blueprint.sidecars();
+        for (one, other) in sidecars.iter().copied().chain(sidecars.iter().map(|&(own, owner)| (owner, own)))
+        {
+            let mate = |host| if host == one { other } else { host };
+            links.extend(links.iter().map(|&(from, to)| (mate(from), mate(to))).collect::<Vec<_>>());
+            links.retain(|(from, to)| from != to);
+            links.sort_unstable();
+            links.dedup();
+        }
         let mut changed = self.cuts.remove(&cause).map(|(earlier, _)| earlier).unwrap_or_default();
         changed.extend(&links);
         if !links.is_empty() {

@@ -4,12 +4,14 @@
 //! [`daemon`] knows the services of a [`compose`] project, and gives each container of the test's own
 //! [`creation`] a spare server. [`lifecycle`] and [`networks`] change them, [`listings`] describe them with a
 //! [`template`], and [`output`] has what they print. [`addresses`] change when services start again, and
-//! [`copying`] reaches their files.
+//! [`copying`] reaches their files, some of which are in [`volumes`]. The [`api`] gives the same to Docker's
+//! SDKs.
 //!
 //! **Invariant.** A request fails only as it would under Docker. Any other that cannot be carried out ends
 //! the run without a verdict, because the suite may ignore its status.
 
 mod addresses;
+pub(crate) mod api;
 mod compose;
 mod copying;
 mod creation;
@@ -20,6 +22,7 @@ mod networks;
 mod output;
 mod request;
 mod template;
+mod volumes;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -73,10 +76,7 @@ impl Context<'_> {
         match result.or_else(Refusal::into_reply) {
             Ok(reply) => Ok(cluster.reply(caller, &reply)?),
             Err(Refusal::Unsupported(why)) => {
-                let text = format!(
-                    "The stand-in for Docker cannot carry out `{line}`: {}. See docs/build/docker.md.",
-                    printable(&why, "\n")
-                );
+                let text = cannot_carry_out(&format!("`{line}`"), &why);
                 cluster.reply(caller, &Reply::error(MISUSED, &text))?;
                 cluster.abandon(text)
             }
@@ -177,6 +177,13 @@ impl<E: Into<anyhow::Error>> From<E> for Refusal {
     fn from(error: E) -> Self {
         Self::Internal(error.into())
     }
+}
+
+fn cannot_carry_out(what: &str, why: &str) -> String {
+    format!(
+        "The stand-in for Docker cannot carry out {what}: {}. See docs/build/docker.md.",
+        printable(why, "\n")
+    )
 }
 
 /// Docker is never faster. The last packets of a killed container arrive meanwhile, and a suite that polls

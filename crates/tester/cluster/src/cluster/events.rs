@@ -13,7 +13,7 @@ use ovid_images::SECONDS_MAX;
 use ovid_shell::describe_exit;
 use serde_json::json;
 
-use super::{Cluster, Process};
+use super::{Cluster, Piece, Process};
 use crate::blueprint::{Kind, Limit, MACHINE_SOCKETS};
 use crate::certificates;
 use crate::hosts::{self, CLIENTS};
@@ -85,6 +85,7 @@ impl Cluster<'_> {
             Event::CommandExited(number, status) => {
                 self.handle_command(at, (host, number), Event::Exited(status))?;
             }
+            Event::Client(number, event) => self.handle_client(host, number, event),
             Event::ReplacingFile => {
                 node.last_replacement = Some(at);
                 self.show_step(at, host, Action::Replacement);
@@ -145,6 +146,11 @@ impl Cluster<'_> {
             let lines = bytes.split(|&byte| byte == b'\n').count() - 1;
             let before = node.line_times.last().map_or(0, |&(count, _)| count);
             node.line_times.extend((lines > 0).then_some((before + lines, at)));
+        }
+        if self.blueprint.has_docker() && hosts::is_server(host) {
+            let (stream, length) = (usize::from(stream == Stream::Error), bytes.len());
+            node.pieces.push(Piece { start: node.starts, at, stream, length });
+            self.has_changed |= self.clients.are_connected();
         }
         let (log, tail) = &mut process.outputs[usize::from(stream == Stream::Error)];
         log.write_all(bytes).context("cannot write a log")?;

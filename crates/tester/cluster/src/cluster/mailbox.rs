@@ -58,6 +58,9 @@ pub(crate) fn add_variables(
     if has_docker {
         // The machine may have the real one.
         path.push(format!("{}/docker:", folder.display()));
+        if machine.container.is_none() {
+            super::docker::api::add_variables(environment);
+        }
     }
     let given = environment.iter().rfind(|(name, _)| name == "PATH");
     path.push(given.map_or(DEFAULT_PATH.as_ref(), |(_, value)| value.as_os_str()));

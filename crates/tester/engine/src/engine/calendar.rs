@@ -8,7 +8,7 @@ use super::Engine;
 impl Engine {
     /// The calendar time of virtual time 0 for a program that asks for `epoch_ns`. Midnight stands for any
     /// time of that day, and every other time is exact. The machine's own time comes before both.
-    pub(super) fn epoch_for(&self, epoch_ns: u64) -> u64 {
+    pub fn epoch_for(&self, epoch_ns: u64) -> u64 {
         let of_seed = if epoch_ns.is_multiple_of(DAY_NS) { self.time_of_day_ns } else { 0 };
         self.variation.epoch_ns.unwrap_or(epoch_ns + of_seed)
     }

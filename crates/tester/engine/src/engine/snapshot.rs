@@ -70,6 +70,7 @@ impl Engine {
             startups: self.startups.clone(),
             digests: self.digests.clone(),
             commands: self.commands.clone(),
+            serving: self.serving.clone(),
             stalls: self.stalls.clone(),
             events: self.events.clone(),
             holds: self.holds.clone(),

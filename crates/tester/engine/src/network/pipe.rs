@@ -12,6 +12,17 @@ use super::{Network, Outgoing, Timer};
 use crate::links::SPLIT_GAP;
 
 impl Network {
+    /// Loses so many of the next messages that a host sends on the connections that it has accepted. A stream
+    /// has no gaps, so each loss resets its connection.
+    pub fn lose_replies(&mut self, host: u32, count: u32) {
+        self.host(host).lost_replies = count;
+    }
+
+    /// Whether the other end of a connection has received bytes that it has not read.
+    pub(crate) fn is_unread(&self, id: SocketId) -> bool {
+        self.sockets[&id].other.is_some_and(|other| !self.sockets[&other].received.is_empty())
+    }
+
     pub(super) fn transmit(&mut self, id: SocketId, segment: Segment) {
         let socket = self.socket(id);
         if socket.host == socket.peer_host {
@@ -34,6 +45,12 @@ impl Network {
         let (ends, segments, now) = (socket.ends(), std::mem::take(&mut socket.pipe.outgoing), self.now);
         if ends.0 == ends.1 {
             return self.collect(id);
+        }
+        let is_reply = socket.listener.is_some() && segments.iter().any(|it| matches!(it, Segment::Data(_)));
+        if let Some(other) = socket.other.filter(|_| is_reply && self.hosts[&ends.0].lost_replies > 0) {
+            self.host(ends.0).lost_replies -= 1;
+            self.reset_by_fault(id);
+            return self.reset_by_fault(other);
         }
         let arrival = self.link(ends).carry(now);
         for segment in segments {

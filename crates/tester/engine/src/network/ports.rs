@@ -84,7 +84,8 @@ impl Network {
     /// Whether an address is a closed TCP port of a host's own loopback interface.
     pub(super) fn refuses_at_once(&self, host: u32, address: SocketAddr) -> bool {
         let is_shared = self.hosts[&host].address.is_none();
-        let may_accept = |it: &Socket| it.protocol == Protocol::Tcp && (is_shared || it.host == host);
+        let is_near = |other| is_shared || other == host || self.are_mates((host, other));
+        let may_accept = |it: &Socket| it.protocol == Protocol::Tcp && is_near(it.host);
         address.ip().is_loopback()
             && self.locate(host, address.ip()).is_none()
             && self.forward(host, address, address).is_none()
@@ -150,7 +151,8 @@ impl Network {
             let receives = |other: u32| self.receiver(other, protocol, source, destination).is_some();
             if own.is_some() || receives(host) { None } else { others.find(|&other| receives(other)) }
         };
-        Ok(Route { host: named.or_else(receiver).unwrap_or(host), source, destination })
+        let host = named.or_else(receiver).unwrap_or(host);
+        Ok(Route { host: self.taker(host, protocol, source, destination), source, destination })
     }
 
     /// The route of a connection as its listener sees it, if the connection is to a forwarded port or takes
@@ -224,7 +226,7 @@ impl Network {
             return false;
         } else if new.host != old.host {
             let is_open = old.state == State::Listen || old.protocol == Protocol::Udp;
-            let is_shared = self.hosts[&new.host].address.is_none();
+            let is_shared = self.hosts[&new.host].address.is_none() || self.are_mates((new.host, old.host));
             return is_shared && is_open && !self.is_private(old.host, old.protocol, old.local.port());
         }
         let reuses_address =

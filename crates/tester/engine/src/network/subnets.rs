@@ -56,7 +56,7 @@ impl Network {
         let misses = |one: &Host, other: &Host| {
             one.attachments.as_ref().is_some_and(|all| !all.iter().any(|it| other.is_on(&it.network)))
         };
-        from != to && (misses(one, other) || misses(other, one))
+        from != to && !self.are_mates((from, to)) && (misses(one, other) || misses(other, one))
     }
 
     /// The host that has an address, and the source address of the packets that `from` sends there.

@@ -295,10 +295,13 @@ impl Network {
             return;
         }
         let &mut Socket { host, peer_host, local, peer, attempt, .. } = self.socket(id);
-        let (ends, destination) = ((host, peer_host), peer.expect("it is dialling"));
+        let destination = peer.expect("it is dialling");
         let (local, destination) = self
             .forward(host, local, destination)
             .map_or((local, destination), |it| (it.source, it.destination));
+        let peer_host = self.taker(peer_host, Protocol::Tcp, local, destination);
+        self.socket(id).peer_host = peer_host;
+        let ends = (host, peer_host);
         let cuts =
             [ends, (peer_host, host)].map(|ends| self.links.get(&ends).and_then(|link| link.faults.cut));
         let listener = self.receiver(peer_host, Protocol::Tcp, local, destination);

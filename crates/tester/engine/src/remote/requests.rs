@@ -243,6 +243,7 @@ impl<'a> Master<'a> {
                     let receivers = messages.iter().map(|&(receiver, _)| receiver).collect();
                     What::Activity { receivers, shape, is_using_disk: disk_use.is_some() }
                 }
+                Event::Client(..) => unreachable!("the master has no request to listen"),
                 Event::Flood(text) => What::Flood { text },
                 Event::Failed(text) => What::Failed { text },
                 Event::Limit(resource, name) => {

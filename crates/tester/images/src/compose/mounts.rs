@@ -232,7 +232,7 @@ fn is_of_machine(source: &Path) -> bool {
 }
 
 /// Reads an entry such as `/run:mode=755,uid=5`. Also returns whether it has other options.
-fn tmpfs(entry: &str, container: &Container) -> anyhow::Result<(RootMount, bool)> {
+pub fn tmpfs(entry: &str, container: &Container) -> anyhow::Result<(RootMount, bool)> {
     let (path, options) = entry.split_once(':').unwrap_or((entry, ""));
     let mut mount = RootMount::new(
         Path::new("/").join(path),

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_engine::Attachment;
 
@@ -35,6 +35,8 @@ struct Network {
 #[derive(Default)]
 struct Member {
     endpoints: Vec<Endpoint>,
+    /// The service whose network namespace it has.
+    owner: Option<String>,
     /// The tests' ports of which each replica takes one, and its own port.
     ports: Vec<(RangeInclusive<u16>, u16)>,
 }
@@ -92,7 +94,8 @@ impl Networks {
             }
         }
         let mode = fields.word("network_mode")?.unwrap_or_default();
-        if member.endpoints.is_empty() && mode != "none" {
+        member.owner = mode.strip_prefix("service:").map(str::to_owned);
+        if member.endpoints.is_empty() && mode != "none" && member.owner.is_none() {
             let network = if mode == "bridge" { BRIDGE } else { "default" }.to_owned();
             member.endpoints.push(Endpoint { network, ..Endpoint::default() });
             unused.extend((mode != "bridge").then_some(("network_mode", mode)));
@@ -106,6 +109,10 @@ impl Networks {
                 .extend(link.split_once(':').map(|(other, alias)| (other.to_owned(), alias.to_owned())));
         }
         member.ports = ports(service, fields)?;
+        ensure!(
+            member.owner.is_none() || member.ports.is_empty() && member.endpoints.is_empty(),
+            "with `network_mode: service:`, `ports` and `networks` belong to the other service"
+        );
         if !member.ports.is_empty()
             && member.endpoints.iter().all(|it| self.networks[&it.network].is_internal)
         {
@@ -119,7 +126,7 @@ impl Networks {
     /// Call this with all containers, in the order in which Compose starts them.
     pub(super) fn attach(&mut self, services: &mut [&mut Service]) -> anyhow::Result<()> {
         let mut used_names = SortedSet::new();
-        for service in services {
+        for service in &mut *services {
             let (member, name) = (&self.members[&service.name], &service.container_name);
             ensure!(used_names.insert(name.clone()), "two containers are named {name}");
             for endpoint in &member.endpoints {
@@ -148,6 +155,31 @@ impl Networks {
             let first = member.endpoints.first().map(|it| &self.networks[&it.network]);
             Arc::make_mut(&mut service.container).root.subnet =
                 first.map(|it| it.subnet.unwrap_or(subnet_of(&it.pool)));
+        }
+        self.attach_sidecars(services)
+    }
+
+    /// A sidecar has the addresses of its owner's first replica, and no names. The two never change them.
+    fn attach_sidecars(&self, services: &mut [&mut Service]) -> anyhow::Result<()> {
+        for place in 0..services.len() {
+            let Some(name) = &self.members[&services[place].name].owner else { continue };
+            let is_owner = |it: &Service| it.name == *name && self.members[name].owner.is_none();
+            let Some(owner) = services.iter_mut().find(|it| is_owner(it)) else {
+                bail!(
+                    "{} needs the network of {name}, which is not active or has none",
+                    services[place].name
+                );
+            };
+            owner.fixed_addresses = owner.networks.iter().map(|it| it.address).collect();
+            let (owner, sidecar) = (Service::clone(owner), &mut services[place]);
+            sidecar.networks =
+                owner.networks.into_iter().map(|it| Attachment { names: Vec::new(), ..it }).collect();
+            (sidecar.fixed_addresses, sidecar.network_owner) =
+                (owner.fixed_addresses, Some(owner.container_name));
+            let container = Arc::make_mut(&mut sidecar.container);
+            container.hostname.clone_from(&owner.container.hostname);
+            container.extra_hosts.clone_from(&owner.container.extra_hosts);
+            container.root.subnet = owner.container.root.subnet;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::fields::Fields;
 use super::{Dependency, Reader, Service};
-use crate::container::{self, Container, HealthCheck, Restart};
+use crate::container::{self, Container, HealthCheck, Restart, change_capabilities};
 use crate::image::{self, Image};
 
 impl Reader<'_> {
@@ -50,6 +50,7 @@ impl Reader<'_> {
                 container: Arc::new(Container { hostname, ..container.clone() }),
                 networks: Vec::new(),
                 fixed_addresses: Vec::new(),
+                network_owner: None,
                 ports: Vec::new(),
                 exposes_ports,
                 dependencies: dependencies.clone(),
@@ -128,14 +129,8 @@ fn read_privileges(fields: &mut Fields<'_>, root: &mut Root) -> anyhow::Result<(
     }
     root.groups = fields.or_default("group_add")?;
     root.is_read_only = fields.or_default("read_only")?;
-    let mut bits = |key| {
-        fields.or_default::<Vec<String>>(key)?.iter().try_fold(0, |all, name| {
-            anyhow::Ok(all | Root::capability(name).with_context(|| format!("`{name}` is not a capability"))?)
-        })
-    };
-    let (added, dropped) = (bits("cap_add")?, bits("cap_drop")?);
-    let adds_all = Root::capability("ALL") == Some(added);
-    root.capabilities = if adds_all { added & !dropped } else { root.capabilities & !dropped | added };
+    let (added, dropped): (Vec<_>, Vec<_>) = (fields.or_default("cap_add")?, fields.or_default("cap_drop")?);
+    change_capabilities(root, &added, &dropped)?;
     for option in fields.or_default::<Vec<String>>("security_opt")? {
         match option.split_once([':', '=']).unwrap_or((&option, "true")) {
             ("no-new-privileges", value) => root.allows_new_privileges = value == "false",

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use ovid_agent::text::print_note;
 
 use super::cache;
@@ -27,7 +27,12 @@ pub(super) struct Archive {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Path(PathBuf),
-    Engine { program: &'static str, id: String },
+    Engine {
+        program: &'static str,
+        id: String,
+    },
+    /// What the cache remembers of the image with this name.
+    Cache(String),
 }
 
 impl Archive {
@@ -58,6 +63,7 @@ impl Archive {
                 tools::write_output(&[program, "save", id], &file)?;
                 Contents::of_tar(file)?
             }
+            Origin::Cache(_) => bail!("it has been pruned"),
         };
         Ok(self.contents.get_or_init(|| contents))
     }
@@ -73,7 +79,7 @@ impl Archive {
                 }
                 cache::catalog(&(Hashing::new(File::open(path)?).finish()? + stem), read)
             }
-            Origin::Engine { .. } => {
+            Origin::Engine { .. } | Origin::Cache(_) => {
                 cache::catalog(&self.origin.to_string(), || catalog::read(self.contents()?, ""))
             }
         }
@@ -85,6 +91,7 @@ impl fmt::Display for Origin {
         match self {
             Self::Path(path) => write!(f, "{}", path.display()),
             Self::Engine { program, id } => write!(f, "`{program} save {id}`"),
+            Self::Cache(name) => write!(f, "the cached image {name}"),
         }
     }
 }

@@ -20,16 +20,24 @@ pub(super) fn catalog(
     key: &str,
     read: impl Fn() -> anyhow::Result<Vec<Entry>>,
 ) -> anyhow::Result<Vec<Entry>> {
-    let path = folder()?.join(stream::hash(key.as_bytes())).with_extension("json");
     // A file that is only partly written is not JSON.
-    if let Some(entries) = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
+    let bytes = fs::read(catalog_path(key)?).ok();
+    if let Some(entries) = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
         return Ok(entries);
     }
     let entries = read()?;
+    store_catalog(key, &entries).map(|()| entries)
+}
+
+pub(super) fn store_catalog(key: &str, entries: &[Entry]) -> anyhow::Result<()> {
+    let path = catalog_path(key)?;
     let file = create(&path)?;
     file.lock().context("cannot lock the cache")?;
-    fs::write(&path, serde_json::to_vec(&entries)?).with_context(|| unwritable(&path))?;
-    Ok(entries)
+    fs::write(&path, serde_json::to_vec(entries)?).with_context(|| unwritable(&path))
+}
+
+fn catalog_path(key: &str) -> anyhow::Result<PathBuf> {
+    Ok(folder()?.join(stream::hash(key.as_bytes())).with_extension("json"))
 }
 
 /// A file without a name, so that a run which is killed leaves nothing behind.

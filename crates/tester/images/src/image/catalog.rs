@@ -12,7 +12,7 @@ use super::contents::Contents;
 use super::stream;
 
 /// One image for one platform.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
     /// In the form of [`Reference::tagged`], and then the digests of its index and its manifest.
     pub(super) names: Vec<String>,
@@ -24,7 +24,7 @@ pub(super) struct Entry {
     pub(super) layers: Vec<Layer>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Layer {
     /// Its path in the archive.
     pub(super) member: String,
@@ -91,7 +91,7 @@ struct Room {
 }
 
 /// Docker's name for this machine's architecture.
-pub(crate) fn architecture() -> String {
+pub fn architecture() -> String {
     Arch::default().to_string()
 }
 

@@ -1,4 +1,4 @@
-//! The table `[containers]`, which lets a test create containers with `docker`.
+//! The table `[containers]`, which lets a test create containers with `docker` or the Engine API.
 
 use ovid_agent::sorted::SortedMap;
 use ovid_cluster::{Containers, Kind, Layout, Server};
@@ -26,16 +26,14 @@ pub(super) fn read(
     }
     let [first, count] =
         [servers.len() as u64 + 1, count].map(|it| u32::try_from(it).expect("a small number"));
+    let mut lacks_count = false;
     for id in first..first + count {
         let mut server = server::without_command(id, &table, top, scope)?;
         server.client = None;
         if server.faults.iter().any(|kind| matches!(kind, Kind::Custom(_))) {
             return Err(item.mistake("a custom fault cannot hit these containers; give them other `faults`"));
-        } else if !server.faults.is_empty() && table.get("count").is_none() {
-            return Err(item.mistake(
-                "faults are planned before the test runs, so set `count` to the number of its containers",
-            ));
         }
+        lacks_count |= !server.faults.is_empty() && table.get("count").is_none();
         layout::add_spare(layout, id, format!("container-{}", id - first + 1), item)?;
         servers.push(server);
     }
@@ -43,7 +41,13 @@ pub(super) fn read(
     for item in table.entries("commands")? {
         commands.insert(image::tagged(item.key), scope.line(item)?);
     }
-    Ok(Containers { spares: first..first + count, commands, line: item.line() })
+    Ok(Containers {
+        spares: first..first + count,
+        commands,
+        line: item.line(),
+        lacks_count,
+        ..Containers::default()
+    })
 }
 
 const KEYS: [&str; 3] = ["count", "commands", "faults"];

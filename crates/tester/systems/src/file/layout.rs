@@ -70,9 +70,9 @@ fn add_service(
         names.into_iter().find(|name| !is_reserved(name) && layout.names.values().all(|it| it != name));
     let name = name.ok_or_else(|| table.whole.mistake(format!("two servers are named {}", service.name)))?;
     for address in service.networks.iter().map(|it| it.address) {
-        if let Some(other) =
-            layout.names.keys().copied().chain(hosts::HELPERS).find(|&it| layout.address(it) == address)
-        {
+        // Services have the same address only if one is the other's sidecar.
+        let others = layout.names.keys().copied().filter(|it| !layout.service_names.contains_key(it));
+        if let Some(other) = others.chain(hosts::HELPERS).find(|&it| layout.address(it) == address) {
             let other = layout.name(other);
             return Err(table
                 .whole

@@ -433,7 +433,7 @@ impl Tester<'_> {
             || exchanged(&traffic, |host| host >= CHECKER) != [0, 0];
         if has_reached
             || self.cluster().seen.has_container_output
-            || system.servers.is_empty()
+            || !system.has_servers()
             || system.test.is_inside()
         {
             return None;

@@ -345,7 +345,7 @@ impl<'a> Stages<'a> {
 
     /// Without servers, the test's own programs are what is tested.
     fn hold_threads(&self, longest: Duration) {
-        let end = if self.system.servers.is_empty() { u32::MAX } else { CLIENTS };
+        let end = if self.system.has_servers() { CLIENTS } else { u32::MAX };
         let mut preemption = self.case.preemption(longest);
         if let Some(preemption) = preemption.as_mut().filter(|_| self.system.is_plain_suite()) {
             preemption.is_for_suite = true;

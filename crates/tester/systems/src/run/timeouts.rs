@@ -84,7 +84,7 @@ impl Tester<'_> {
         // Without a file, only the flag can allow a slow test.
         let test =
             if system.has_file { system.test.timeout } else { system.test.timeout.max(self.time_limit) };
-        let timeouts = Timeouts::new(test, !system.servers.is_empty());
+        let timeouts = Timeouts::new(test, system.has_servers());
         // While its tests may fail, nothing is lost by ending it.
         if self.log().running_part.is_none() { Timeouts { silence: test, ..timeouts } } else { timeouts }
     }

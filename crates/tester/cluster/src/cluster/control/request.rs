@@ -1,6 +1,6 @@
 //! The command line of `ovid-control`.
 
-use clap::{Args, Parser};
+use clap::{Args, Parser, ValueEnum};
 use ovid_agent::sorted::SortedSet;
 
 use crate::cluster::mailbox::variable;
@@ -30,7 +30,13 @@ pub(super) enum Request {
     },
     /// Cut servers off from all hosts, including the test's
     Disconnect(Servers),
-    /// Undo `disconnect`
+    /// Cut the links from servers to all other hosts, or those to them
+    Cut {
+        direction: Direction,
+        #[command(flatten)]
+        servers: Servers,
+    },
+    /// Undo `disconnect` and `cut`
     Connect(Servers),
     /// Delay the messages that servers send, or end their delay with 0
     Delay {
@@ -39,10 +45,22 @@ pub(super) enum Request {
         #[arg(value_parser = clap::value_parser!(u64).range(..=3_600_000))]
         milliseconds: u64,
     },
+    /// Lose the next replies of servers, and reset the connection of each
+    LoseReplies {
+        #[arg(value_name = "NAME,NAME")]
+        names: String,
+        count: u32,
+    },
     /// Reset all connections of these servers
     Reset(Servers),
-    /// Undo `partition` and every `disconnect`
+    /// Undo `partition` and every `disconnect` and `cut`
     Heal,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Direction {
+    From,
+    To,
 }
 
 #[derive(Args)]
@@ -82,8 +100,11 @@ impl Request {
             Self::Partition { groups } => {
                 groups.iter().map(|it| it.split(',').map(&mut find).collect()).collect()
             }
-            Self::Delay { names, .. } => Ok(vec![names.split(',').map(find).collect::<Result<_, _>>()?]),
+            Self::Delay { names, .. } | Self::LoseReplies { names, .. } => {
+                Ok(vec![names.split(',').map(find).collect::<Result<_, _>>()?])
+            }
             Self::Start(Start { servers, .. })
+            | Self::Cut { servers, .. }
             | Self::Reset(servers)
             | Self::Stop(servers)
             | Self::Kill(servers)

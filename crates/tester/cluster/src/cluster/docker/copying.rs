@@ -2,15 +2,14 @@
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ovid_engine::Files;
 
 use super::Refusal;
+use super::daemon::Item;
 use crate::cluster::Cluster;
 use crate::cluster::mailbox::{Caller, Reply};
-
-/// A file or folder with its relative path and its `st_mode`. A folder precedes its entries.
-type Item = (PathBuf, u32, Vec<u8>);
 
 impl Cluster<'_> {
     /// One of the two paths has the form `NAME:PATH`. `find` returns the index of the named container.
@@ -22,13 +21,7 @@ impl Cluster<'_> {
     ) -> Result<Reply, Refusal> {
         let locate = |word: &str| match word.split_once(':').filter(|_| !word.starts_with(['/', '.'])) {
             Some((name, path)) => {
-                let host = self.docker.containers[find(self, name)?].host;
-                if self.nodes[&host].starts == 0 || self.container(host).is_none() {
-                    return Err(Refusal::Unsupported(format!(
-                        "{name} needs an image, and must have started"
-                    )));
-                }
-                Ok((host, Path::new("/").join(path), true))
+                Ok((self.disk_of_container(find(self, name)?)?, Path::new("/").join(path), true))
             }
             None if word == "-" => Err(Refusal::Unsupported("it copies no archives".to_owned())),
             None => Ok((caller.disk, self.nodes[&caller.disk].machine.nominal(&directory.join(word)), false)),
@@ -40,34 +33,55 @@ impl Cluster<'_> {
         }
         let name =
             path.file_name().filter(|_| !source.ends_with("/.")).map(PathBuf::from).unwrap_or_default();
-        let items =
-            self.on_disk(from, path.clone(), move |_, files| io::Result::Ok(read(files, &path).ok()))?;
-        let items = match items {
-            Some(Some(items)) => items,
-            Some(None) => {
-                return Err(Refusal::Unsupported("it copies up to 64 MiB, and no links".to_owned()));
-            }
+        let items = match self.read_items(from, path)? {
+            Some(items) => items,
             None if is_inside => {
                 return Err(Refusal::Client(1, format!("Error: No such container:path: {source}")));
             }
             None => return Err(Refusal::Client(1, format!("lstat {source}: no such file or directory"))),
         };
-        let is_folder = |path: PathBuf| {
-            self.on_disk(to, path.clone(), move |_, files| io::Result::Ok(files.list(&path).is_ok()))
-        };
-        if is_folder(destination.clone())? {
+        if self.is_folder(to, destination.clone())? {
             destination.extend(&name);
-        } else if !is_folder(ovid_shell::parent(&destination).to_owned())?
+        } else if !self.is_folder(to, ovid_shell::parent(&destination).to_owned())?
             || target.ends_with('/') && items[0].1 & KIND != FOLDER
         {
             return Err(Refusal::Client(1, format!("no such directory: {target}")));
         }
-        let key = (destination.clone(), ovid_engine::hash(&items));
-        let failure = self.on_disk(to, key, move |_, files| {
-            io::Result::Ok(write(files, &destination, &items).err().map(|error| error.to_string()))
-        })?;
         self.seen.has_container_output |= is_inside;
-        failure.map_or(Ok(Reply::default()), |why| Err(Refusal::Unsupported(why)))
+        self.write_items(to, destination, items.into()).map(|()| Reply::default())
+    }
+
+    /// The host that has the files of a container.
+    pub(super) fn disk_of_container(&self, place: usize) -> Result<u32, Refusal> {
+        let entry = &self.docker.containers[place];
+        // A service keeps its machine when it is removed.
+        let earlier_starts = if entry.recipe.is_some() { entry.earlier_starts } else { 0 };
+        if self.nodes[&entry.host].starts <= earlier_starts || self.container(entry.host).is_none() {
+            return Err(Refusal::Unsupported(format!(
+                "{} needs an image, and must have started",
+                entry.name
+            )));
+        }
+        Ok(entry.host)
+    }
+
+    pub(super) fn is_folder(&self, host: u32, path: PathBuf) -> io::Result<bool> {
+        self.on_disk(host, path.clone(), move |_, files| Ok(files.list(&path).is_ok()))
+    }
+
+    /// `None` if nothing is at the path.
+    pub(super) fn read_items(&self, host: u32, path: PathBuf) -> Result<Option<Vec<Item>>, Refusal> {
+        let items =
+            self.on_disk(host, path.clone(), move |_, files| io::Result::Ok(read(files, &path).ok()))?;
+        let too_much = || Refusal::Unsupported(TOO_MUCH.to_owned());
+        items.map(|items| items.ok_or_else(too_much)).transpose()
+    }
+
+    pub(super) fn write_items(&self, host: u32, top: PathBuf, items: Arc<[Item]>) -> Result<(), Refusal> {
+        let failure = self.on_disk(host, (top.clone(), ovid_engine::hash(&items)), move |_, files| {
+            io::Result::Ok(write(files, &top, &items).err().map(|error| error.to_string()))
+        })?;
+        failure.map_or(Ok(()), |why| Err(Refusal::Unsupported(why)))
     }
 }
 
@@ -107,9 +121,10 @@ fn write(files: &Files, top: &Path, items: &[Item]) -> io::Result<()> {
     Ok(())
 }
 
-const KIND: u32 = 0o170_000;
-const FOLDER: u32 = 0o040_000;
-const REGULAR: u32 = 0o100_000;
-const BYTES_MAX: u64 = 64 << 20;
+pub(super) const KIND: u32 = 0o170_000;
+pub(super) const FOLDER: u32 = 0o040_000;
+pub(super) const REGULAR: u32 = 0o100_000;
+pub(super) const BYTES_MAX: u64 = 64 << 20;
 /// So the limit also ends a loop of links to folders.
 const ITEM_BYTES: u64 = 4096;
+pub(super) const TOO_MUCH: &str = "it copies up to 64 MiB, and no links";

@@ -2,33 +2,57 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_images::container::{Container, Restart};
 use ovid_images::image::{self, Image};
 use ovid_shell::{self as shell, Command, quoted};
 
 use super::Refusal;
-use super::daemon::{Entry, Recipe, SHORT_ID, id_of, is_name};
+use super::daemon::{Entry, Reaper, Recipe, SHORT_ID, id_of, is_name};
 use super::request::Create;
-use crate::blueprint::{Blueprint, main_command};
-use crate::cluster::controls::Cause;
+use crate::blueprint::{Blueprint, Containers, main_command};
 use crate::cluster::{Cluster, News};
 
 pub(super) enum Source<'a> {
     Image(Arc<Image>),
     Command(&'a Command),
+    /// Ryuk, which needs no image.
+    Reaper,
 }
 
 /// What the name of an image stands for. Whether a command is used never depends on the local Docker.
-pub(super) fn source<'a>(blueprint: &'a Blueprint, name: &str) -> Result<Source<'a>, Refusal> {
+pub(super) fn find_source<'a>(blueprint: &'a Blueprint, name: &str) -> Result<Option<Source<'a>>, Refusal> {
+    if is_reaper(name) {
+        return Ok(Some(Source::Reaper));
+    }
     let (images, command) = (&blueprint.images, blueprint.containers.commands.get(&image::tagged(name)));
     let image = if command.is_some() && images.paths.is_none() { None } else { images.find(name)? };
-    image.map(Source::Image).or(command.map(Source::Command)).ok_or_else(|| {
-        Refusal::Unsupported(format!(
-            "there is no image {name}, and ovid neither builds nor pulls. Add it to `images`, or set \
-             commands.\"{name}\" under [containers]"
-        ))
+    Ok(image.map(Source::Image).or(command.map(Source::Command)))
+}
+
+/// Like [`find_source`], but a missing image ends the run.
+pub(super) fn source<'a>(blueprint: &'a Blueprint, name: &str) -> Result<Source<'a>, Refusal> {
+    find_source(blueprint, name)?.ok_or_else(|| {
+        let pull = format!("`docker pull {}`", quoted(name));
+        let advice = match (blueprint.has_file, &blueprint.images.paths) {
+            (false, _) => format!("Fetch it with {pull}, or name an archive with --images"),
+            (true, None) => format!("Fetch it with {pull}, or set commands.\"{name}\" under [containers]"),
+            (true, Some(_)) => format!("Add it to `images`, or set commands.\"{name}\" under [containers]"),
+        };
+        Refusal::Unsupported(format!("there is no image {name}, and ovid neither builds nor pulls. {advice}"))
     })
+}
+
+pub(super) fn without_tag(name: &str) -> &str {
+    let name = name.split_once('@').map_or(name, |it| it.0);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(rest, _)| rest)
+}
+
+/// The name of a registry's mirror may come first.
+fn is_reaper(image: &str) -> bool {
+    without_tag(image).ends_with("testcontainers/ryuk")
 }
 
 impl Cluster<'_> {
@@ -48,7 +72,8 @@ impl Cluster<'_> {
                 other.id
             )));
         }
-        let host = self.free_spare()?;
+        let reaper = is_reaper(&create.process.words[0]).then(Reaper::default);
+        let host = self.free_spare(reaper.is_some())?;
         let recipe = Recipe::new(self.blueprint, create, &id[..SHORT_ID], like)?;
         if let Some(container) = &recipe.container {
             self.tell(News::Observed(format!("image {}", container.image.digests.id)));
@@ -66,19 +91,26 @@ impl Cluster<'_> {
             is_plugged: false,
             recipe: Some(recipe),
             removal: None,
+            created_at: self.engine.now(),
+            stopped_at: None,
+            settings: Arc::default(),
+            reaper,
         };
         for network in create.network.iter().filter(|&it| it != "none") {
             let fixed = create.ip.filter(|_| entry.endpoints.is_empty());
             entry.endpoints.push(self.docker.endpoint(&entry, network, fixed, &create.network_alias)?);
         }
-        self.restore_links(Cause::Disconnection(host));
+        self.forget_network_orders(host);
         self.docker.containers.push(entry);
         Ok(place)
     }
 
-    fn free_spare(&self) -> Result<u32, Refusal> {
-        let spares = self.blueprint.containers.spares.clone();
-        let free = spares.clone().find(|&id| self.docker.present().all(|(_, it)| it.host != id));
+    /// Faults hit the first spares, so a reaper takes the last.
+    fn free_spare(&self, is_for_reaper: bool) -> Result<u32, Refusal> {
+        let Containers { spares, last_used, .. } = &self.blueprint.containers;
+        let mut free = spares.clone().filter(|&id| self.docker.present().all(|(_, it)| it.host != id));
+        let free = if is_for_reaper { free.next_back() } else { free.next() };
+        last_used.fetch_max(free.filter(|_| !is_for_reaper).unwrap_or(0), Ordering::Relaxed);
         free.ok_or_else(|| {
             Refusal::Unsupported(match spares.len() {
                 0 => "to create containers, the system file needs the line [containers]".to_owned(),
@@ -106,6 +138,11 @@ impl Recipe {
         );
         let (container, command) = match source? {
             Source::Command(command) => (None, adapt(command, create, hostname)?),
+            Source::Reaper => {
+                // The libraries wait for the last word.
+                let text = format!("echo 'ovid stands in for Ryuk: Started!'; exec sleep {}", i32::MAX);
+                (None, Command { text, line: 0, env: SortedMap::new(), service: None })
+            }
             Source::Image(image) => {
                 let container = match service {
                     Some(service) => for_one_command(service, hostname, create)?,
@@ -123,7 +160,9 @@ impl Recipe {
             restart: create.restart.unwrap_or(Restart::No),
             stop_timeout: create.stop_timeout,
             removes_itself: create.rm,
-            service: like,
+            disk: like,
+            volumes: Vec::new(),
+            uploads: Vec::new(),
         })
     }
 }

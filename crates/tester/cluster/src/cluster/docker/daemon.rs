@@ -3,17 +3,21 @@
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ovid_agent::sorted::SortedSet;
+use ovid_agent::time::Time;
 use ovid_engine::{Attachment, Discard};
 use ovid_images::container::{Container, Restart};
 use ovid_shell::Command;
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::Refusal;
+use super::volumes::Volume;
 use crate::blueprint::Blueprint;
 use crate::cluster::Cluster;
 
@@ -22,6 +26,8 @@ pub(crate) struct Daemon {
     /// Oldest first. A removed one keeps its place, by which requests that wait refer to it.
     pub(super) containers: Vec<Entry>,
     pub(super) networks: Vec<Network>,
+    pub(super) volumes: Vec<Volume>,
+    pub(super) volumes_created: u64,
     /// The changed addresses that the test has learned.
     pub(super) revealed: SortedSet<Ipv4Addr>,
     /// The services whose address has changed.
@@ -45,7 +51,25 @@ pub(super) struct Entry {
     /// `None` for a service.
     pub(super) recipe: Option<Recipe>,
     pub(super) removal: Option<Removal>,
+    pub(super) created_at: Time,
+    /// When it last gave up its addresses.
+    pub(super) stopped_at: Option<Time>,
+    /// The request by which a client of the Engine API has created it.
+    pub(super) settings: Arc<Value>,
+    pub(super) reaper: Option<Reaper>,
 }
+
+/// The state of a container that [stands in for Ryuk](super::api::reaper).
+#[derive(Clone, Default)]
+pub(super) struct Reaper {
+    /// Whatever matches one of these is removed.
+    pub(super) filters: Vec<Vec<(String, String)>>,
+    pub(super) connections: usize,
+    pub(super) disconnections: usize,
+}
+
+/// A file or folder with its relative path and its `st_mode`. A folder precedes its entries.
+pub(super) type Item = (PathBuf, u32, Vec<u8>);
 
 /// What is left of a container, whose host may have another one by now.
 #[derive(Clone, Copy)]
@@ -64,8 +88,12 @@ pub(super) struct Recipe {
     pub(super) restart: Restart,
     pub(super) stop_timeout: Option<Duration>,
     pub(super) removes_itself: bool,
-    /// After `compose run`, the server whose volumes it has.
-    pub(super) service: Option<u32>,
+    /// The server whose disk it has, because its volumes are there.
+    pub(super) disk: Option<u32>,
+    /// The names of those that belong to no service.
+    pub(super) volumes: Vec<String>,
+    /// The files that it gets at its first start, each with their folder.
+    pub(super) uploads: Vec<(PathBuf, Arc<[Item]>)>,
 }
 
 #[derive(Clone)]
@@ -73,6 +101,7 @@ pub(super) struct Network {
     pub(super) name: String,
     /// The first of these addresses is the gateway's.
     pub(super) pool: Range<u32>,
+    pub(super) labels: Vec<(String, String)>,
 }
 
 #[derive(Clone)]
@@ -100,19 +129,26 @@ impl Daemon {
                 is_plugged: true,
                 recipe: None,
                 removal: None,
+                created_at: Time::ZERO,
+                stopped_at: None,
+                settings: Arc::default(),
+                reaper: None,
             });
         }
         Self {
             containers,
             networks: Network::initial(blueprint),
+            volumes: Vec::new(),
+            volumes_created: 0,
             revealed: SortedSet::new(),
             moved: SortedSet::new(),
         }
     }
 
-    /// The server of the container with exactly this name.
+    /// The server of the container with exactly this name, or with this short or long id.
     pub(crate) fn host_of(&self, name: &str) -> Option<u32> {
-        self.present().find(|(_, it)| it.name == name).map(|(_, it)| it.host)
+        let is_meant = |it: &Entry| it.name == name || name.len() >= SHORT_ID && it.id.starts_with(name);
+        self.present().find(|(_, it)| is_meant(it)).map(|(_, it)| it.host)
     }
 
     /// Whether a service lacks one of its networks, or its names there.
@@ -151,6 +187,7 @@ impl Cluster<'_> {
             }
         }
         self.docker.networks.clone_from(&kept.networks);
+        self.docker.volumes.clone_from(&kept.volumes);
     }
 
     /// Catches up with the containers that have stopped, and with services that `ovid-control` has started.
@@ -200,8 +237,8 @@ impl Cluster<'_> {
             self.engine.call(host, move |engine| engine.recreate(host));
             self.docker.containers[place].earlier_starts = starts;
             self.reconnect(place, Endpoint::of_service(service));
-        } else if self.docker.containers[place].recipe.as_ref().is_some_and(|it| it.service.is_some()) {
-            // The next use of its server must not take the service's volumes.
+        } else if self.docker.containers[place].recipe.as_ref().is_some_and(|it| it.disk.is_some()) {
+            // The next use of its server must not take the volumes.
             self.engine.call(host, move |engine| engine.discard(host, Discard::Private));
         }
         self.docker.containers[place].removal = Some(Removal { starts, exit_code });

@@ -132,7 +132,7 @@ impl Context<'_> {
         }
     }
 
-    async fn start_container(&self, place: usize, verb: &str) -> Result<(), Refusal> {
+    pub(super) async fn start_container(&self, place: usize, verb: &str) -> Result<(), Refusal> {
         if self.cluster().is_up(place) {
             return Ok(());
         }
@@ -188,10 +188,13 @@ impl Cluster<'_> {
                 self.engine.call(host, move |engine| engine.network().reboot(host));
             }
             self.replace_machine(
-                [host, recipe.service.unwrap_or(host)],
+                [host, recipe.disk.unwrap_or(host)],
                 &recipe.hostname,
                 recipe.container.as_ref(),
             )?;
+            for (folder, items) in recipe.uploads.into_iter().filter(|_| is_new) {
+                self.write_items(host, folder, items)?;
+            }
             let orders = self.orders(host);
             orders.command = Some(recipe.command);
             orders.restart = Some(recipe.restart);
@@ -213,6 +216,10 @@ impl Cluster<'_> {
             {
                 self.wipe(host);
             }
+        }
+        for volume in self.docker.volumes.clone().iter().filter(|_| volumes) {
+            // One that is in use stays.
+            let _ = self.docker.remove_volume(&volume.name);
         }
     }
 
@@ -240,6 +247,6 @@ fn status_of_run(why: &str) -> i32 {
     }
 }
 
-const CANNOT_START: &str = "unable to start container process";
+pub(super) const CANNOT_START: &str = "unable to start container process";
 /// Docker takes this long on a busy machine. Programs come to rely on the gaps between their starts.
 pub(super) const START_TIME: Duration = Duration::from_secs(1);

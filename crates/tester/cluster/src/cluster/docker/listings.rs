@@ -7,7 +7,7 @@ use regex_lite::Regex;
 use serde_json::{Map, Value, json};
 
 use super::Refusal;
-use super::daemon::{Entry, SHORT_ID};
+use super::daemon::{Entry, Network, SHORT_ID};
 use super::networks::BRIDGE;
 use super::request::Listing;
 use super::template::Template;
@@ -17,8 +17,15 @@ use crate::cluster::services::Health;
 
 impl Cluster<'_> {
     pub(super) fn list_containers(&mut self, listing: &Listing) -> Result<Reply, Refusal> {
+        let rows: Vec<_> =
+            self.select_containers(listing)?.into_iter().map(|it| self.row(it, listing)).collect();
+        listing.print(&rows, "CONTAINER", &["ID", "Image", "Status", "Ports", "Names"])
+    }
+
+    /// Their places, from the newest.
+    pub(super) fn select_containers(&mut self, listing: &Listing) -> Result<Vec<usize>, Refusal> {
         let has_all = listing.all || listing.filter.iter().any(|(key, _)| key == "status");
-        let mut rows = Vec::new();
+        let mut places = Vec::new();
         for (place, entry) in self.docker.clone().present().rev() {
             let state = self.state(place);
             let is_match = listing.admits(|key, value| match key {
@@ -33,17 +40,15 @@ impl Cluster<'_> {
                 "label"
                     if entry.recipe.is_some() || entry.labels.iter().any(|it| value.starts_with(&it.0)) =>
                 {
-                    Some(
-                        entry.labels.iter().any(|(key, own)| value == key || value == format!("{key}={own}")),
-                    )
+                    Some(has_label(&entry.labels, value))
                 }
                 _ => None,
             })?;
             if is_match && (has_all || self.is_up(place)) {
-                rows.push(self.row(place, listing));
+                places.push(place);
             }
         }
-        listing.print(&rows, "CONTAINER", &["ID", "Image", "Status", "Ports", "Names"])
+        Ok(places)
     }
 
     /// `compose ps`, for the services at these places.
@@ -97,9 +102,7 @@ impl Cluster<'_> {
     pub(super) fn list_networks(&self, listing: &Listing) -> Result<Reply, Refusal> {
         let mut rows = Vec::new();
         for network in &self.docker.networks {
-            if listing.admits(|key, value| {
-                Some(Regex::new(value).ok().filter(|_| key == "name")?.is_match(&network.name))
-            })? {
+            if listing.admits_network(network)? {
                 rows.push(json!({"ID": listing.id(&network.id()), "Name": network.name, "Driver": BRIDGE, "Scope": "local"}));
             }
         }
@@ -144,7 +147,7 @@ impl Cluster<'_> {
         Ok(reply)
     }
 
-    fn describe(&mut self, place: usize) -> Value {
+    pub(super) fn describe(&mut self, place: usize) -> Value {
         let Entry { id, name, image, labels, host, endpoints, .. } = self.docker.containers[place].clone();
         let (is_up, word) = (self.is_up(place), self.state(place));
         let mut state = json!({
@@ -180,7 +183,7 @@ impl Cluster<'_> {
         })
     }
 
-    fn open_ports(&mut self, place: usize) -> Vec<(u16, u16)> {
+    pub(super) fn open_ports(&mut self, place: usize) -> Vec<(u16, u16)> {
         let (is_up, entry) = (self.is_up(place), &self.docker.containers[place]);
         if is_up && !entry.endpoints.is_empty() { entry.ports.clone() } else { Vec::new() }
     }
@@ -207,7 +210,7 @@ impl Cluster<'_> {
         })
     }
 
-    fn status_text(&mut self, place: usize) -> String {
+    pub(super) fn status_text(&mut self, place: usize) -> String {
         match (self.state(place), self.health(place)) {
             ("created", _) => "Created".to_owned(),
             ("exited", _) => format!("Exited ({})", self.exit_code(place)),
@@ -221,6 +224,19 @@ impl Cluster<'_> {
 }
 
 impl Listing {
+    pub(super) fn admits_network(&self, network: &Network) -> Result<bool, Refusal> {
+        self.admits(|key, value| match (key, value) {
+            ("id", _) => Some(network.id().starts_with(value)),
+            ("driver", _) => Some(value == BRIDGE),
+            ("type", "builtin" | "custom") => Some((value == "builtin") == (network.name == BRIDGE)),
+            _ => matches_labelled((key, value), &network.name, &network.labels),
+        })
+    }
+
+    pub(super) fn admits_labelled(&self, name: &str, labels: &[(String, String)]) -> Result<bool, Refusal> {
+        self.admits(|key, value| matches_labelled((key, value), name, labels))
+    }
+
     /// One filter of each key must match, and every label. `matches` gives `None` for an unknown filter.
     fn admits(&self, matches: impl Fn(&str, &str) -> Option<bool>) -> Result<bool, Refusal> {
         let mut results = Vec::new();
@@ -256,6 +272,18 @@ impl Listing {
         }
         Ok(Reply::lines(lines.iter().map(|line| line.trim_end())))
     }
+}
+
+fn matches_labelled((key, value): (&str, &str), name: &str, labels: &[(String, String)]) -> Option<bool> {
+    match key {
+        "name" => Some(Regex::new(value).ok()?.is_match(name)),
+        "label" => Some(has_label(labels, value)),
+        _ => None,
+    }
+}
+
+fn has_label(labels: &[(String, String)], wanted: &str) -> bool {
+    labels.iter().any(|(key, value)| wanted == key || wanted == format!("{key}={value}"))
 }
 
 fn render(format: &Template, values: &[Value]) -> Result<Reply, Refusal> {

@@ -20,10 +20,10 @@ use crate::hosts;
 impl Network {
     pub(super) fn initial(blueprint: &Blueprint) -> Vec<Self> {
         let own = blueprint.compose.iter().flat_map(|project| project.pools.clone());
-        let mut all: Vec<_> = own.map(|(name, pool)| Self { name, pool }).collect();
+        let mut all: Vec<_> = own.map(|(name, pool)| Self { name, pool, labels: Vec::new() }).collect();
         if all.is_empty() {
             let pool = compose::parse_subnet("172.17.0.0/16").expect("it is a subnet");
-            all.push(Self { name: BRIDGE.to_owned(), pool });
+            all.push(Self { name: BRIDGE.to_owned(), pool, labels: Vec::new() });
         }
         all
     }
@@ -59,7 +59,7 @@ impl Daemon {
         fixed: Option<Ipv4Addr>,
         aliases: &[String],
     ) -> Result<Endpoint, Refusal> {
-        let (Network { name: network, pool }, name) = (self.network(network)?, &entry.name);
+        let (Network { name: network, pool, .. }, name) = (self.network(network)?, &entry.name);
         if entry.endpoints.iter().any(|it| it.attachment.network == *network) {
             return Err(Refusal::Daemon(format!(
                 "endpoint with name {name} already exists in network {network}"
@@ -92,7 +92,13 @@ impl Daemon {
             .map(|it| &it.attachment)
     }
 
-    fn create_network(&mut self, name: String, subnet: Option<Range<u32>>) -> Result<Reply, Refusal> {
+    /// Returns its id.
+    pub(super) fn create_network(
+        &mut self,
+        name: String,
+        subnet: Option<Range<u32>>,
+        labels: Vec<(String, String)>,
+    ) -> Result<String, Refusal> {
         if !is_name(&name) || self.networks.len() >= NETWORKS_MAX {
             return Err(Refusal::Unsupported(format!(
                 "there can be {NETWORKS_MAX} networks, with plain names"
@@ -106,13 +112,13 @@ impl Daemon {
         let Some(pool) = subnet.or_else(|| compose::default_pools().find(is_free)).filter(is_free) else {
             return Err(Refusal::Daemon("Pool overlaps with other one on this address space".to_owned()));
         };
-        let network = Network { name, pool };
-        let reply = Reply::lines([network.id()]);
+        let network = Network { name, pool, labels };
+        let id = network.id();
         self.networks.push(network);
-        Ok(reply)
+        Ok(id)
     }
 
-    fn remove_network(&mut self, given: &str) -> Result<Reply, Refusal> {
+    pub(super) fn remove_network(&mut self, given: &str) -> Result<Reply, Refusal> {
         let network = self.network(given)?.clone();
         let (name, id) = (&network.name, network.id());
         let is_member =
@@ -135,7 +141,9 @@ impl Cluster<'_> {
         match verb {
             NetworkVerb::Ls(listing) => return self.list_networks(&listing),
             NetworkVerb::Prune(_) => self.prune_networks(),
-            NetworkVerb::Create { subnet, name, .. } => return self.docker.create_network(name, subnet),
+            NetworkVerb::Create { subnet, name, .. } => {
+                reply = Reply::lines([self.docker.create_network(name, subnet, Vec::new())?]);
+            }
             NetworkVerb::Rm { names, .. } if names.is_empty() => return Err(Refusal::no_arguments()),
             NetworkVerb::Rm { force, mut names } => {
                 names.retain(|name| !force || self.docker.network(name).is_ok());
@@ -220,6 +228,7 @@ impl Cluster<'_> {
     pub(super) fn unplug(&mut self, place: usize) {
         let entry = &mut self.docker.containers[place];
         if entry.recipe.is_some() && std::mem::take(&mut entry.is_plugged) {
+            entry.stopped_at = Some(self.engine.now());
             self.publish(place, false);
         }
     }
@@ -259,14 +268,15 @@ impl Cluster<'_> {
     fn publish(&self, place: usize, is_open: bool) {
         let (target, ports) =
             (self.docker.containers[place].host, self.docker.containers[place].ports.clone());
-        let all = self.hosts();
-        self.engine.call((target, ports.clone(), is_open), move |engine| {
+        let (all, is_reaper) = (self.hosts(), self.docker.containers[place].reaper.is_some());
+        self.engine.call((target, ports.clone(), is_reaper, is_open), move |engine| {
             for &host in all.iter().filter(|&&host| !hosts::is_server(host)) {
                 for &(outer, inner) in &ports {
-                    if is_open {
-                        engine.network().forward_port((host, outer), (target, inner));
-                    } else {
-                        engine.network().close_forwarded_port(host, outer);
+                    match (is_reaper, is_open) {
+                        (false, true) => engine.network().forward_port((host, outer), (target, inner)),
+                        (false, false) => engine.network().close_forwarded_port(host, outer),
+                        (true, true) => engine.listen(host, outer),
+                        (true, false) => engine.stop_listening(host, outer),
                     }
                 }
             }

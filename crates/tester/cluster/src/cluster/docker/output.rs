@@ -8,35 +8,35 @@ use ovid_images::SECONDS_MAX;
 
 use super::Refusal;
 use super::daemon::{Entry, code_of};
-use super::request::{Exec, Position, ServiceLogs};
+use super::request::{Exec, Position, Process, ServiceLogs};
 use crate::cluster::Cluster;
 use crate::cluster::mailbox::{Caller, Reply};
 use crate::cluster::tasks::Context;
 
 impl Context<'_> {
     pub(super) async fn exec_in(&self, caller: Caller, place: usize, exec: &Exec) -> Result<Reply, Refusal> {
-        let (Entry { host, id, name, .. }, process) =
-            (self.cluster().docker.containers[place].clone(), &exec.process);
-        if process.words.len() < 2 {
+        if exec.process.words.len() < 2 {
             return Err(Refusal::no_arguments());
-        } else if process.user.is_some() && self.cluster().container(host).is_none() {
-            return Err(Refusal::Unsupported("--user needs an image, not a command".to_owned()));
         }
+        self.cluster().check_process(place, &exec.process)?;
+        let input = if exec.interactive { self.cluster().take_input(caller)? } else { Some(Vec::new()) };
+        let Some(input) = input else { return Ok(Reply::with_input()) };
+        self.cluster().admit_exec(place)?;
+        Ok(self.run_process(place, &exec.process, input).await?)
+    }
+
+    pub(super) async fn run_process(
+        &self,
+        place: usize,
+        process: &Process,
+        input: Vec<u8>,
+    ) -> anyhow::Result<Reply> {
         let mut command = ovid_engine::Command::new(process.words[1..].iter().map(Into::into).collect());
         command.environment = process.env.iter().map(|(name, value)| (name.into(), value.into())).collect();
         command.user.clone_from(&process.user);
         command.directory = process.workdir.as_ref().map(Into::into);
-        if exec.interactive {
-            let Some(input) = self.cluster().take_input(caller)? else { return Ok(Reply::with_input()) };
-            command.input = input;
-        }
-        if self.cluster().orders(host).is_paused {
-            return Err(Refusal::Daemon(format!(
-                "Container {name} is paused, unpause the container before exec"
-            )));
-        } else if !self.cluster().is_running(host) {
-            return Err(Refusal::Daemon(format!("Container {id} is not running")));
-        }
+        command.input = input;
+        let host = self.cluster().docker.containers[place].host;
         let execution =
             self.exec(host, &command, Duration::from_secs(SECONDS_MAX)).await?.unwrap_or_default();
         self.cluster().seen.has_container_output = true;
@@ -78,6 +78,24 @@ impl Context<'_> {
 }
 
 impl Cluster<'_> {
+    pub(super) fn check_process(&self, place: usize, process: &Process) -> Result<(), Refusal> {
+        if process.user.is_some() && self.container(self.docker.containers[place].host).is_none() {
+            return Err(Refusal::Unsupported("--user needs an image, not a command".to_owned()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn admit_exec(&mut self, place: usize) -> Result<(), Refusal> {
+        let Entry { host, id, name, removal, .. } = self.docker.containers[place].clone();
+        if removal.is_some() || !self.is_running(host) {
+            Err(Refusal::Daemon(format!("Container {id} is not running")))
+        } else if self.orders(host).is_paused {
+            Err(Refusal::Daemon(format!("Container {name} is paused, unpause the container before exec")))
+        } else {
+            Ok(())
+        }
+    }
+
     pub(super) fn container_logs(
         &mut self,
         place: usize,
@@ -117,7 +135,7 @@ impl Cluster<'_> {
     }
 
     /// The output of all starts of a container from a position on. While it runs, the reply asks for more.
-    fn read_logs(&mut self, position: &mut Position) -> io::Result<Reply> {
+    pub(super) fn read_logs(&mut self, position: &mut Position) -> io::Result<Reply> {
         let Entry { host, earlier_starts, removal, .. } = self.docker.containers[position.place];
         let (folder, mut reply) = (self.folder.clone(), Reply::default());
         let node = self.node(host);
@@ -130,8 +148,8 @@ impl Cluster<'_> {
                 *printed += file.read_to_end(&mut reply.output[stream])? as u64;
             }
         }
-        self.seen.has_container_output |=
-            position.is_attached || position.out_bytes + position.error_bytes > 0;
+        self.seen.has_container_output |= self.docker.containers[position.place].reaper.is_none()
+            && (position.is_attached || position.out_bytes + position.error_bytes > 0);
         reply.next = self.is_up(position.place).then(|| position.script());
         Ok(reply)
     }

@@ -182,7 +182,7 @@ pub(crate) struct Exec {
     pub(super) process: Process,
 }
 
-#[derive(Args, Default)]
+#[derive(Args, Clone, Default)]
 pub(crate) struct Process {
     #[arg(short, long, value_parser = crate::cluster::mailbox::variable)]
     pub(super) env: Vec<(String, String)>,
@@ -327,7 +327,7 @@ impl Change {
 }
 
 /// The test's port, or 0 for any, and the container's.
-fn publication(text: &str) -> Result<(u16, u16), &'static str> {
+pub(super) fn publication(text: &str) -> Result<(u16, u16), &'static str> {
     let text = text.trim_start_matches("127.0.0.1:").trim_start_matches("0.0.0.0:");
     match text.split_once(':').unwrap_or(("", text)) {
         ("" | "0", inner) => Ok((0, tcp_port(inner)?)),

@@ -208,6 +208,7 @@ impl Host<'_> {
             Event::Failed(why) => self.abandon(&format!("n{number} cannot continue, because {why}."))?,
             Event::Cancelled => entries.push(Entry::Abandoned(None)),
             Event::Activity { .. }
+            | Event::Client(..)
             | Event::Flood(_)
             | Event::Limit(..)
             | Event::Report(..)

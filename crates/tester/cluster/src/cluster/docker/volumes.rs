@@ -1,0 +1,42 @@
+//! The named volumes of the test's own containers. All containers that mount one have the same disk.
+
+use super::Refusal;
+use super::daemon::{Daemon, id_of};
+
+#[derive(Clone)]
+pub(super) struct Volume {
+    pub(super) name: String,
+    pub(super) labels: Vec<(String, String)>,
+    /// Its name on the disk. A later volume with the same name has another.
+    pub(super) key: String,
+}
+
+impl Daemon {
+    pub(super) fn volume(&self, name: &str) -> Result<&Volume, Refusal> {
+        let found = self.volumes.iter().find(|it| it.name == name);
+        found.ok_or_else(|| Refusal::Daemon(format!("get {name}: no such volume")))
+    }
+
+    /// Returns the volume with this name if there is one.
+    pub(super) fn create_volume(&mut self, name: Option<String>, labels: Vec<(String, String)>) -> &Volume {
+        if let Some(index) = self.volumes.iter().position(|it| Some(&it.name) == name.as_ref()) {
+            return &self.volumes[index];
+        }
+        self.volumes_created += 1;
+        let key = id_of(&format!("volume {}", self.volumes_created));
+        self.volumes.push(Volume { name: name.unwrap_or(key.clone()), labels, key });
+        &self.volumes[self.volumes.len() - 1]
+    }
+
+    pub(super) fn remove_volume(&mut self, name: &str) -> Result<(), Refusal> {
+        self.volume(name)?;
+        if self.present().flat_map(|(_, it)| &it.recipe).any(|it| it.volumes.iter().any(|own| own == name)) {
+            return Err(Refusal::Daemon(format!("remove {name}: volume is in use")));
+        }
+        self.volumes.retain(|it| it.name != name);
+        Ok(())
+    }
+}
+
+/// No server has this id.
+pub(super) const VOLUMES_DISK: u32 = 0;

@@ -1,0 +1,37 @@
+//! Faults are planned before a test runs, so a run without them first shows how many containers it has.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::Context as _;
+use ovid_search::{Case, Machine, Scratch, Selection};
+
+use crate::args::SystemArgs;
+use crate::file::System;
+use crate::run::Session;
+use crate::secrets;
+
+/// Keeps the faults from the spares that the test leaves unused. The run is the same for every seed and
+/// shard, so that a replay plans the same faults.
+pub(crate) fn take(args: &SystemArgs, system: &mut System, stop: &Arc<AtomicBool>) -> anyhow::Result<()> {
+    if !system.containers.lacks_count {
+        return Ok(());
+    }
+    {
+        let session = Session::new(args.settings(system), &*system, Scratch::new(&args.store)?, stop)?;
+        let selection = Selection { requests: None, faults: "none".parse().ok() };
+        let (time_limit_s, machine) = (system.time_limit_s, Machine::PLAIN);
+        let case = Case { selection, holds: Some(0), machine, time_limit_s, ..session.case(1) };
+        let run = session.run_once(&case).map_err(|error| secrets::redact_error(&system.redaction, error));
+        run.context("cannot count the test's containers")?;
+    }
+    let spares = system.containers.spares.clone();
+    // If there was none, the search says why.
+    let last = system.containers.last_used.load(Ordering::Relaxed).max(spares.start);
+    system
+        .servers
+        .iter_mut()
+        .filter(|it| spares.contains(&it.id) && it.id > last)
+        .for_each(|it| it.faults.clear());
+    Ok(())
+}

@@ -86,6 +86,13 @@ class Layer:
             self.file(f"/usr/bin/{path.name}", path.read_bytes())
         return self._copy(*_libraries(*paths))
 
+    def in_place(self, *paths: Path) -> Layer:
+        """Copies files and folders of this machine to their own paths, with the libraries that they need."""
+        files = [file for path in paths for file in sorted([path, *path.rglob("*")]) if file.is_file()]
+        return self._copy(
+            *files, *_libraries(*(it for it in files if it.suffix == ".so" or "bin" in it.parts))
+        )
+
     def compiled(self, path: str, source: str, *flags: str, musl: bool = False) -> Layer:
         """Compiles a C program, and adds its libraries and its loader unless it is static."""
         program, libraries = _compile(source, flags, musl)

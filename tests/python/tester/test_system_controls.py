@@ -150,7 +150,9 @@ class Controls(WithServers):
             same(ask("store"), "up")
         """
         self.system(script, "name = 'store'\n[[servers]]\nrun = 'sleep 999'\nstart = false")
-        self.passes()
+        text = self.ovid("--seed", 1, status=2)
+        self.assertIn("has used ovid-control wrongly: `ovid-control kill store stoer`", text)
+        self.assertNotIn("Traceback", text)
 
     def test_a_failure_after_a_wrong_request_is_not_blamed_on_the_system(self):
         self.system("ask('n1'); control('explode', 'n1')", "")

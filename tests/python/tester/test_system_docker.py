@@ -133,8 +133,6 @@ class Containers(WithDocker):
             assert len(lives - {"", "silent", "refused"}) > 1, lives
         """
         self.suite(script, f"faults = ['kill']\nfault-interval = 0.5\nlongest-fault = 1\n{COMMAND}")
-        self.assertIn("set `count`", self.ovid(status=2))
-        self.edit("system.toml", "[containers]", "[containers]\ncount = 2")
         seeds = self.report("--seeds", 2, "--jobs", 1, "--crash-points", 0, status=0)["seeds"]
         self.assertEqual(self.report("--seed", 2, status=0)["seeds"][0]["hash"], seeds[1]["hash"])
 

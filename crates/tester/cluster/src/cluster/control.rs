@@ -206,7 +206,9 @@ impl Cluster<'_> {
 
     /// A new container must not inherit what the test has done to the links of its server.
     pub(super) fn forget_network_orders(&mut self, id: u32) {
-        Cause::around(id).into_iter().for_each(|cause| self.restore_links(cause));
+        for cause in Cause::around(id) {
+            self.restore_links(cause);
+        }
         self.lose_replies(id, 0);
         if std::mem::take(&mut self.conditions(id).ordered_delay_ms) > 0 {
             self.apply_delay(id);

@@ -1,0 +1,211 @@
+"""Docker's Engine API inside a run, as Testcontainers and Docker's SDK use it."""
+
+import functools
+import json
+import shutil
+import textwrap
+from pathlib import Path
+
+import server_images
+from compose_support import AGENT, WithImages, WithProject, image
+from images import Layer, save
+from systems import CHECKOUT, EXAMPLES
+from tiers import release_only
+
+PROGRAMS = Path(__file__).resolve().parents[1] / "programs" / "containers"
+LIBRARIES = CHECKOUT / "target" / "ci-testcontainers"
+MODULES = CHECKOUT / "target" / "ci-node" / "node_modules"
+# A client that starts much faster than an SDK.
+CLIENT = """
+import json, os, socket, subprocess, time
+def call(method, path, body=None):
+    text = json.dumps(body or {})
+    with socket.create_connection(("localhost", int(os.environ["DOCKER_HOST"].split(":")[2]))) as own:
+        own.sendall(f"{method} /v1.41{path} HTTP/1.0\\r\\nContent-Length: {len(text)}\\r\\n\\r\\n{text}".encode())
+        return json.loads(own.makefile("rb").read().partition(b"\\r\\n\\r\\n")[2] or "null")
+def start(image, port=80, **settings):
+    ports = {"PortBindings": {f"{port}/tcp": [{}]}}
+    name = call("POST", "/containers/create", {"Image": image, "HostConfig": ports, **settings})["Id"]
+    call("POST", f"/containers/{name}/start")
+    ports = call("GET", f"/containers/{name}/json")["NetworkSettings"]["Ports"]
+    return name, ("localhost", int(ports[f"{port}/tcp"][0]["HostPort"]))
+def same(actual, expected):
+    assert actual == expected, f"expected {expected!r}, got {actual!r}"
+"""
+
+
+@functools.cache
+def servers():
+    return server_images.redis(), server_images.postgres()
+
+
+class WithSuite(WithImages):
+    def setUp(self):
+        super().setUp()
+        self.variables["PYTHONPATH"] = str(LIBRARIES)
+        self.variables["NODE_PATH"] = str(MODULES)
+        self.put("requirements.txt", "testcontainers\n")
+
+    def script(self, text, *flags, status=0):
+        self.put("suite.py", CLIENT + textwrap.dedent(text))
+        return self.ovid("--seed", 1, *flags, "--", "python3", "-S", "suite.py", status=status)
+
+    def printed(self):
+        return next((self.folder / ".ovid-store/latest/node-logs").glob("test-*.out")).read_text()
+
+
+class Libraries(WithSuite):
+    def repeats(self, program, name, expected):
+        """A single seed runs twice, and reports a difference."""
+        shutil.copy(PROGRAMS / name, self.folder)
+        shown = self.report("--seed", 1, "--jobs", 1, "--", program, name, status=0)["shown"]
+        self.assertTrue(shown["repeatable"], shown["text"])
+        self.assertEqual(self.printed(), expected)
+
+    def test_testcontainers_for_python_starts_redis_and_postgresql(self):
+        save(self.folder / "images.tar", *servers())
+        self.repeats("python3", "servers.py", "HISTER\n")
+
+    @release_only
+    def test_testcontainers_for_node_starts_redis_and_postgresql(self):
+        save(self.folder / "images.tar", *servers())
+        self.repeats("node", "servers.js", "HISTER\n")
+
+    def test_the_sdk_for_python_sees_a_daemon(self):
+        save(self.folder / "images.tar", image())
+        self.repeats("python3", "sdk_session.py", "done\n")
+
+    @release_only
+    def test_the_example_finds_the_bug_in_its_retry(self):
+        save(self.folder / "images.tar", server_images.redis())
+        shutil.copytree(EXAMPLES / "testcontainers", self.folder, dirs_exist_ok=True)
+        words = ("--seeds", 3, "--jobs", 1, "--faults", "reset", "--", "python3", "-m", "pytest")
+        shown = self.report(*words, status=1)["shown"]
+        self.assertRegex(shown["text"], r"(?s)test_each_order_takes_one_item.*reset")
+        self.check_replay(shown)
+
+
+class Requests(WithSuite):
+    def setUp(self):
+        super().setUp()
+        save(self.folder / "images.tar", image())
+
+    def test_an_unsupported_request_names_itself_and_leaves_no_verdict(self):
+        for request, why in [
+            ("'GET', '/events'", "`GET /events`"),
+            ("'POST', '/containers/create', {'Image': 'app', 'Tty': True}", '"Tty": true'),
+            ("'POST', '/images/create?fromImage=redis&tag=7'", "`docker pull redis:7`"),
+        ]:
+            with self.subTest(request):
+                self.assertIn(why, self.script(f"call({request})", status=2))
+
+    def test_a_suite_without_such_a_library_gets_no_daemon(self):
+        (self.folder / "requirements.txt").unlink()
+        self.script(f"same(os.environ['DOCKER_HOST'], {self.variables['DOCKER_HOST']!r})")
+
+    def test_the_reaper_removes_what_a_client_has_left(self):
+        self.script("""
+            _, address = start("testcontainers/ryuk:0.8.1", 8080)
+            start("app", Labels={"session": "1"})
+            kept, _ = start("app", Labels={"session": "2"})
+            with socket.create_connection(address) as reaper:
+                reaper.sendall(b"label=session%3D1\\n")
+                same(reaper.recv(9), b"ACK\\n")
+                time.sleep(20)
+                same(len(call("GET", "/containers/json")), 3)
+            time.sleep(11)
+            same([it["Id"] for it in call("GET", "/containers/json?all=1")], [kept])
+        """)
+
+    def test_an_image_comes_from_an_archive_then_from_an_engine_then_from_the_cache(self):
+        def runs(name):
+            return self.script(f"same(call('GET', '/images/app/json')['Config']['User'], {name!r})")
+
+        self.assertNotIn("cache has", runs(None))
+        (self.folder / "images.tar").unlink()
+        self.assertIn("only ovid's cache has app", runs(None))
+        newer = image(Layer().file("/newer"), User="app")
+        archive = save(self.outside / "saved.tar", newer)
+        self.put(
+            self.outside / "bin/podman", f"#!/bin/sh\n[ $1 = save ] && cat {archive} || echo {newer.id}\n"
+        )
+        self.assertNotIn("cache has", runs("app"))
+
+    def test_a_test_loses_replies_and_cuts_one_direction(self):
+        self.script("""
+            name, address = start("app")
+            def control(*words):
+                subprocess.run(["ovid-control", *words], check=True)
+            def ask(script, own=None):
+                own = own or socket.create_connection(address, 1)
+                own.sendall(f"{script}\\n".encode())
+                try:
+                    return own.recv(99).decode()
+                except OSError as error:
+                    return type(error).__name__
+            def count():
+                return ask("echo $(cat /tmp/calls); exit")
+            time.sleep(1)
+            control("lose-replies", name, "2")
+            replies = [ask("echo a >>/tmp/calls; echo ok; exit") for _ in range(3)]
+            same([replies, count()], [["ConnectionResetError"] * 2 + ["ok\\n"], "a a a\\n"])
+            for direction in ["from", "to"]:
+                own = socket.create_connection(address, 1)
+                time.sleep(0.1)
+                control("cut", direction, name)
+                same(ask(f"echo {direction} >>/tmp/calls; echo ok; exit", own), "TimeoutError")
+                calls = subprocess.check_output(["docker", "exec", name, "cat", "/tmp/calls"])
+                same(calls.split()[3:], [b"from"])
+                control("heal")
+                own.settimeout(30)
+                same(own.recv(9), b"ok\\n")
+        """)
+
+    def test_a_flag_gives_the_containers_faults_and_the_sweep(self):
+        script = """
+            _, address = start("app")
+            time.sleep(0.5)
+            for _ in range(9):
+                try:
+                    with socket.create_connection(address) as own:
+                        own.sendall(b"echo a >>/tmp/calls; echo $(cat /tmp/calls); exit\\n")
+                        reply = own.recv(99)
+                    break
+                except OSError:
+                    time.sleep(0.1)
+            same(reply, b"a\\n")
+        """
+        self.put("suite.py", CLIENT + textwrap.dedent(script))
+        words = ("--seeds", 3, "--jobs", 1, "--faults", "reset", "--", "python3", "-S", "suite.py")
+        shown = self.report(*words, status=1)["shown"]
+        self.assertRegex(shown["text"], r"(?s)got b'a a.*reset")
+        self.check_replay(shown)
+
+
+class Sidecars(WithProject):
+    def test_a_sidecar_shares_the_addresses_and_ports_of_its_service(self):
+        services = {
+            "web": {"image": "app", "environment": {"WHO": "web"}, "ports": ["8081:81"]},
+            "side": {"image": "other", "network_mode": "service:web", "environment": {"WHO": "side"}},
+            "client": {"image": "app"},
+        }
+        other = image(
+            Layer().compiled("/usr/bin/agent81", AGENT.replace('"80"', '"81"')),
+            name="other",
+            Cmd=["agent81", "serve"],
+        )
+        save(self.folder / "images.tar", image(), other)
+        script = """
+            same "$(agent localhost 'echo $WHO' 8081)" side
+            same "$(agent client 'agent web "echo \\$WHO" 81')" side
+            same "$(agent web 'agent localhost "echo \\$WHO" 81')" side
+            same "$(docker compose exec -T side agent 127.0.0.1 'echo $WHO')" web
+            same "$(docker compose exec -T side agent client 'echo ok')" ok
+            same "$(docker compose exec -T side agent serve 2>&1)" "bind: Address already in use"
+            ovid-control disconnect web
+            same "$(docker compose exec -T side agent 127.0.0.1 'echo $WHO')" web
+            same "$(docker compose exec -T side agent client 'echo ok')" unreachable
+            ovid-control heal
+        """
+        self.project("\n".join(f"{name}: {json.dumps(keys)}" for name, keys in services.items()), script)
+        self.passes()

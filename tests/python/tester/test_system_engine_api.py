@@ -119,7 +119,7 @@ class Requests(WithSuite):
 
     def test_an_image_comes_from_an_archive_then_from_an_engine_then_from_the_cache(self):
         def runs(name):
-            return self.script(f"same(call('GET', '/images/app/json')['Config']['User'], {name!r})")
+            return self.script(f"same(call('GET', '/images/app/json')['Config'].get('User'), {name!r})")
 
         self.assertNotIn("cache has", runs(None))
         (self.folder / "images.tar").unlink()

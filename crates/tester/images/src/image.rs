@@ -69,7 +69,7 @@ pub struct Image {
 pub struct Digests {
     pub id: String,
     /// Those of the uncompressed layers, from the lowest.
-    layers: Vec<String>,
+    pub layers: Vec<String>,
 }
 
 #[derive(Debug, Default)]

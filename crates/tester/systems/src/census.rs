@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
+use ovid_cluster::Kind;
 use ovid_search::{Case, Machine, Scratch, Selection};
 
 use crate::args::SystemArgs;
@@ -33,5 +34,10 @@ pub(crate) fn take(args: &SystemArgs, system: &mut System, stop: &Arc<AtomicBool
         .iter_mut()
         .filter(|it| spares.contains(&it.id) && it.id > last)
         .for_each(|it| it.faults.clear());
+    let voters = system.servers.iter().filter(|it| it.faults.contains(&Kind::Quorum)).count();
+    ensure!(
+        !(1..3).contains(&voters),
+        "the fault `quorum` needs at least 3 containers, but the test has {voters}"
+    );
     Ok(())
 }

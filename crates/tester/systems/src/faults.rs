@@ -12,7 +12,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
-use ovid_cluster::{Fault, Kind, log_uniform, micros};
+use ovid_cluster::{Containers, Fault, Kind, log_uniform, micros};
 use ovid_engine::links;
 use ovid_maelstrom::nemesis;
 use ovid_maelstrom::network::Cut;
@@ -160,8 +160,16 @@ fn draw(kind: Kind, is_long: bool, system: &System, [targets, drivers]: [&[u32];
 /// The hosts of the clients and of the test's drivers, each with the server beside it.
 fn clients(system: &System, drivers: &[u32], rng: &mut Rng) -> Vec<(u32, u32)> {
     let own = system.servers.iter().filter(|it| it.client.is_some()).map(|it| (CLIENTS + it.id, it.id));
-    own.chain(drivers.iter().map(|&host| (host, system.servers[rng.index(system.servers.len())].id)))
-        .collect()
+    let all = used_servers(system);
+    own.chain(drivers.iter().map(|&host| (host, all[rng.index(all.len())]))).collect()
+}
+
+/// Without the spares that the [census](crate::census) has found unused.
+fn used_servers(system: &System) -> Vec<u32> {
+    let Containers { spares, lacks_count, .. } = &system.containers;
+    let used =
+        system.servers.iter().filter(|it| !(*lacks_count && spares.contains(&it.id) && it.faults.is_empty()));
+    used.map(|it| it.id).collect()
 }
 
 fn names(system: &System, hosts: &BTreeSet<u32>) -> String {
@@ -173,8 +181,8 @@ fn names(system: &System, hosts: &BTreeSet<u32>) -> String {
 fn partition(system: &System, targets: &[u32], drivers: &[u32], rng: &mut Rng) -> (Vec<(u32, u32)>, String) {
     let (mut cuts, mut parts) = (SortedSet::new(), Vec::new());
     let (clients, has_clients) = (clients(system, drivers, rng), rng.below(2) == 0);
-    let all = system.servers.iter().map(|server| server.id);
-    let separated = if targets.len() == system.servers.len() {
+    let all = used_servers(system).into_iter();
+    let separated = if targets.len() == all.len() {
         nemesis::partition(targets, rng)
     } else {
         // The roles without this fault stay together.
@@ -215,8 +223,7 @@ fn one_way_partition(
     let mut victims = targets.to_vec();
     rng.shuffle(&mut victims);
     victims.truncate(1 + rng.index(targets.len().div_ceil(2)));
-    let mut others: Vec<_> =
-        system.servers.iter().map(|it| it.id).filter(|id| !victims.contains(id)).collect();
+    let mut others: Vec<_> = used_servers(system).into_iter().filter(|id| !victims.contains(id)).collect();
     rng.shuffle(&mut others);
     others.truncate(if rng.below(3) == 0 { 1 } else { usize::MAX });
     if others.is_empty() || rng.below(2) == 0 {

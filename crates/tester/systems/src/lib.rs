@@ -10,6 +10,7 @@
 //! [`reports`] present the outcome, with the command for its [`replay`] and the [`coverage`] of the seeds.
 //! The [`flakiness`] of a suite's tests says which of them are [`steady`], and gives the others a [`ranking`].
 //! A suite can also run on [`linux`] itself.
+//! Faults for a test's own containers need a [`census`] first.
 //! None of them shows the test's [`secrets`].
 
 mod args;

@@ -139,9 +139,19 @@ impl Cluster<'_> {
         for name in names {
             let Some(source) = find_source(self.blueprint, &name)? else { continue };
             let whole = image(&name, &source);
-            all.push(
-                json!({"Id": whole["Id"], "RepoTags": whole["RepoTags"], "RepoDigests": [], "Created": 0}),
-            );
+            all.push(json!({
+                "Id": whole["Id"],
+                "ParentId": "",
+                "RepoTags": whole["RepoTags"],
+                "RepoDigests": [],
+                "Created": source.created().as_second(),
+                "Labels": whole["Config"]["Labels"],
+                // The API has this value for what it has not counted.
+                "Size": -1,
+                "SharedSize": -1,
+                "VirtualSize": -1,
+                "Containers": -1,
+            }));
         }
         Ok(Response::json(200, &all.into()))
     }
@@ -180,6 +190,16 @@ impl Cluster<'_> {
     }
 }
 
+impl Source<'_> {
+    fn created(&self) -> jiff::Timestamp {
+        if let Self::Image(image) = self {
+            image.created.unwrap_or_default()
+        } else {
+            jiff::Timestamp::UNIX_EPOCH
+        }
+    }
+}
+
 pub(super) fn version() -> Value {
     json!({
         "Version": DAEMON_VERSION,
@@ -198,7 +218,16 @@ pub(super) fn image(name: &str, source: &Source<'_>) -> Value {
         "Id": image_id(name, image),
         "RepoTags": [tagged(name)],
         "RepoDigests": [],
-        "Created": image.and_then(|it| it.created).unwrap_or_default().to_string(),
+        "Created": source.created().to_string(),
+        "Parent": "",
+        "Comment": "",
+        "Container": "",
+        "DockerVersion": "",
+        "Author": "",
+        "Size": -1,
+        "VirtualSize": -1,
+        "GraphDriver": {"Name": "overlay2", "Data": {}},
+        "RootFS": {"Type": "layers", "Layers": image.map_or(&[][..], |it| &it.digests.layers)},
         "Os": "linux",
         "Architecture": architecture(),
         "Config": image.map_or(json!({}), |it| json!(it.defaults)),

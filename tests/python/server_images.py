@@ -43,7 +43,9 @@ def postgres(name: str = "postgres:15") -> Image:
     programs = [home / "bin" / it for it in ("initdb", "pg_isready", "postgres", "psql")]
     modules = [home / "lib" / it for it in ("dict_snowball.so", "plpgsql.so")]
     shared = [it for it in Path("/usr/share/postgresql", home.name).iterdir() if it.name != "man"]
-    layer = Layer().in_place(*programs, *modules, *shared, Path("/usr/share/zoneinfo/UTC"))
+    layer = Layer().in_place(
+        *programs, *modules, *shared, *(Path("/usr/share/zoneinfo", it) for it in ("UTC", "Etc/UTC"))
+    )
     layer.file("/usr/bin/locale", "#!/bin/sh\necho C\n").file("/entrypoint", POSTGRES_ENTRYPOINT)
     for folder in ("/var/lib/postgresql/data", "/var/run/postgresql"):
         layer.folder(folder, 0o700, owner=(999, 999))

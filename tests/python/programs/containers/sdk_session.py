@@ -10,6 +10,7 @@ from pathlib import Path
 import docker
 from docker.errors import APIError
 
+IMAGE = "app"
 client = docker.from_env()
 
 
@@ -25,13 +26,13 @@ def status_of(action, *arguments, **options):
 
 
 def output_of(script, **options):
-    return client.containers.run("app", ["sh", "-c", script], remove=True, **options).decode()
+    return client.containers.run(IMAGE, ["sh", "-c", script], remove=True, **options).decode()
 
 
 def lifecycle():
     script = "trap 'exit 7' TERM; echo one; sleep 1; echo two >&2; sleep 1; echo three; sleep 99 & wait"
-    box = client.containers.create("app", ["sh", "-c", script], name="box", labels={"kind": "a"})
-    same(status_of(client.containers.create, "app", name="box"), 409)
+    box = client.containers.create(IMAGE, ["sh", "-c", script], name="box", labels={"kind": "a"})
+    same(status_of(client.containers.create, IMAGE, name="box"), 409)
     same([box.status, status_of(box.kill), status_of(box.exec_run, "ls")], ["created", 409, 409])
     box.start()
     lines = box.logs(stream=True, follow=True)
@@ -53,7 +54,7 @@ def commands_and_files():
         entry.size = 1 << 20
         writer.addfile(entry, io.BytesIO(bytes(range(256)) * 4096))
     check = {"test": ["CMD", "ls", "/tmp/new"], "interval": 10**9}
-    box = client.containers.create("app", healthcheck=check)
+    box = client.containers.create(IMAGE, healthcheck=check)
     same([box.put_archive("/tmp", archive.getvalue()), status_of(box.put_archive, "/no", b"")], [True, 404])
     box.start()
     script = ["sh", "-c", "echo $A $PWD; id -un >&2; exit 3"]
@@ -75,7 +76,7 @@ def commands_and_files():
 
 def networks_and_ports():
     network = client.networks.create("lan", labels={"kind": "a"})
-    server = client.containers.run("app", detach=True, ports={"80/tcp": None}, environment={"WHO": "me"})
+    server = client.containers.run(IMAGE, detach=True, ports={"80/tcp": None}, environment={"WHO": "me"})
     network.connect(server, aliases=["web"])
     same([output_of("agent web 'echo $WHO'", network="lan"), status_of(network.remove)], ["me\n", 403])
     server.reload()
@@ -88,7 +89,7 @@ def networks_and_ports():
 
 
 def mounts():
-    writer = client.containers.run("app", ["sh", "-c", "echo kept >/v/a"], volumes=["data:/v"], detach=True)
+    writer = client.containers.run(IMAGE, ["sh", "-c", "echo kept >/v/a"], volumes=["data:/v"], detach=True)
     writer.wait()
     same(status_of(client.volumes.get("data").remove), 409)
     writer.remove()
@@ -101,6 +102,8 @@ def mounts():
     same(output_of("cat /b/a /c", volumes=[f"{folder}:/b:ro", f"{folder}/a:/c:ro"]), "bound\nbound\n")
 
 
+if not client.images.list(IMAGE):
+    client.images.pull(IMAGE)
 for part in (lifecycle, commands_and_files, networks_and_ports, mounts):
     part()
 print("done")

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ovid_agent::sorted::SortedSet;
+use ovid_agent::text::printable;
 use ovid_agent::time::Time;
 use ovid_engine::{Attachment, Discard};
 use ovid_images::container::{Container, Restart};
@@ -244,9 +245,14 @@ impl Cluster<'_> {
         self.docker.containers[place].removal = Some(Removal { starts, exit_code });
     }
 
-    /// Shows an action that has an effect in the report and on the page.
+    /// Shows an action that has an effect in the report and on the page, unless it concerns a reaper.
     pub(super) fn note_action(&mut self, verb: &str, details: &str, place: usize) {
-        let Entry { name, host, .. } = &self.docker.containers[place];
+        let Entry { name, host, image, settings, reaper: None, .. } = &self.docker.containers[place] else {
+            return;
+        };
+        // Libraries leave their containers without names.
+        let name =
+            if settings.is_null() { name.clone() } else { format!("{name} of {}", printable(image, "")) };
         let text = format!("docker {verb}{details} {name} (on {})", self.blueprint.name(*host));
         *self.seen.controls.entry(format!("docker {verb}")).or_default() += 1;
         self.annotate(None, &text);

@@ -36,6 +36,7 @@ SEARCHED = ("beanstalkd/lost.toml", "unqlite/system.toml")
 OWN_SERVERS = re.compile(r"tests/systems/[^/]+\.toml")
 SKIPPED = {
     r"examples/systems/bank/|tests/systems/busy/pgbench": "PostgreSQL needs a user of its own",
+    r"examples/systems/testcontainers/": "it needs an image of Redis",
     r"tests/systems/busy/jvm": "bench_costs.py compiles its server",
     r"tests/systems/compose/": "debian_images.py builds its images",
     r"tests/systems/servers/": "the script `run` beside it installs its server",

@@ -59,7 +59,7 @@ pub(crate) fn add_variables(
         // The machine may have the real one.
         path.push(format!("{}/docker:", folder.display()));
         if machine.container.is_none() {
-            super::docker::api::add_variables(environment);
+            add_daemon(environment);
         }
     }
     let given = environment.iter().rfind(|(name, _)| name == "PATH");
@@ -176,6 +176,20 @@ pub(crate) fn variable(text: &str) -> Result<(String, String), &'static str> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
+/// Points Docker's clients to the Engine API, whatever daemon the user's shell has chosen.
+fn add_daemon(environment: &mut Vec<(OsString, OsString)>) {
+    environment.retain(|(name, _)| !OF_OTHER_DAEMONS.iter().any(|it| name == it));
+    // Python's SDK would send its requests to the proxy.
+    if environment.iter().any(|(name, _)| name.eq_ignore_ascii_case("http_proxy")) {
+        let given = environment.iter().rfind(|(name, _)| name.eq_ignore_ascii_case("no_proxy"));
+        let list = given.map_or(String::new(), |(_, list)| format!(",{}", list.display()));
+        environment.push(("no_proxy".into(), format!("localhost{list}").into()));
+    }
+    environment.push(("DOCKER_HOST".into(), format!("tcp://localhost:{API_PORT}").into()));
+    // If ovid itself runs in a container, Python's library would look for published ports on a gateway.
+    environment.push(("TESTCONTAINERS_CONNECTION_MODE".into(), "docker_host".into()));
+}
+
 /// The nominal path of the folder with the commands.
 fn folder(machine: &Machine) -> PathBuf {
     if machine.container.is_some() { "/.ovid".into() } else { machine.temporary_folder().join(".ovid") }
@@ -189,3 +203,13 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 const INPUT_BYTES_MAX: usize = 16 << 20;
 /// The commands that the stand-in replaces.
 pub(crate) const DOCKER_NAMES: [&str; 2] = ["docker", "docker-compose"];
+pub(crate) const API_PORT: u16 = 2375;
+const OF_OTHER_DAEMONS: [&str; 7] = [
+    "DOCKER_TLS",
+    "DOCKER_TLS_VERIFY",
+    "DOCKER_CERT_PATH",
+    "DOCKER_CONTEXT",
+    "RYUK_CONTAINER_IMAGE",
+    "TESTCONTAINERS_HOST_OVERRIDE",
+    "TC_HOST",
+];

@@ -12,7 +12,6 @@ mod descriptions;
 mod reaper;
 mod streams;
 
-use std::ffi::OsString;
 use std::time::Duration;
 
 use ovid_agent::text::printable;
@@ -26,34 +25,21 @@ use super::creation::{find_source, source, without_tag};
 use super::daemon::SIGKILL;
 use super::request::{Change, Listing, Names, NetworkVerb, Stop};
 use super::{REPLY_TIME, Refusal};
+use crate::cluster::mailbox::API_PORT;
 use crate::cluster::tasks::Context;
 use crate::cluster::{Cluster, FOREVER};
 use crate::hosts;
-
-/// Points Docker's clients to the port, whatever daemon the user's shell has chosen.
-pub(crate) fn add_variables(environment: &mut Vec<(OsString, OsString)>) {
-    environment.retain(|(name, _)| !OF_OTHER_DAEMONS.iter().any(|it| name == it));
-    // Python's SDK would send its requests to the proxy.
-    if environment.iter().any(|(name, _)| name.eq_ignore_ascii_case("http_proxy")) {
-        let given = environment.iter().rfind(|(name, _)| name.eq_ignore_ascii_case("no_proxy"));
-        let list = given.map_or(String::new(), |(_, list)| format!(",{}", list.display()));
-        environment.push(("no_proxy".into(), format!("localhost{list}").into()));
-    }
-    environment.push(("DOCKER_HOST".into(), format!("tcp://localhost:{PORT}").into()));
-    // If ovid itself runs in a container, Python's library would look for published ports on a gateway.
-    environment.push(("TESTCONTAINERS_CONNECTION_MODE".into(), "docker_host".into()));
-}
 
 impl Context<'_> {
     pub(crate) async fn serve_api(self) -> anyhow::Result<()> {
         let all = self.cluster().hosts();
         self.cluster().engine.call((), move |engine| {
-            all.iter().filter(|&&host| hosts::is_test(host)).for_each(|&host| engine.listen(host, PORT));
+            all.iter().filter(|&&host| hosts::is_test(host)).for_each(|&host| engine.listen(host, API_PORT));
         });
         loop {
             self.wait(FOREVER, |cluster| !cluster.clients.waiting.is_empty()).await;
             let (client, port) = self.cluster().clients.waiting.pop_front().expect("the wait has ended");
-            if port == PORT {
+            if port == API_PORT {
                 self.spawn(self.clone().serve_client(client));
             } else {
                 self.spawn(self.clone().serve_reaper(client, port));
@@ -271,16 +257,6 @@ fn status_of(why: &str) -> u16 {
     known.map_or(500, |&(status, _)| status)
 }
 
-const PORT: u16 = 2375;
-const OF_OTHER_DAEMONS: [&str; 7] = [
-    "DOCKER_TLS",
-    "DOCKER_TLS_VERIFY",
-    "DOCKER_CERT_PATH",
-    "DOCKER_CONTEXT",
-    "RYUK_CONTAINER_IMAGE",
-    "TESTCONTAINERS_HOST_OVERRIDE",
-    "TC_HOST",
-];
 const STATUSES: [(u16, &[&str]); 4] = [
     (400, &["Invalid ", "No command specified", super::lifecycle::CANNOT_START]),
     (403, &["has active endpoints", "is a pre-defined network", "already exists in network"]),

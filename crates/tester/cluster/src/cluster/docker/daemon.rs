@@ -18,7 +18,6 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::Refusal;
-use super::volumes::Volume;
 use crate::blueprint::Blueprint;
 use crate::cluster::Cluster;
 
@@ -103,6 +102,14 @@ pub(super) struct Network {
     /// The first of these addresses is the gateway's.
     pub(super) pool: Range<u32>,
     pub(super) labels: Vec<(String, String)>,
+}
+
+#[derive(Clone)]
+pub(super) struct Volume {
+    pub(super) name: String,
+    pub(super) labels: Vec<(String, String)>,
+    /// Its name on the disk. A later volume with the same name has another.
+    pub(super) key: String,
 }
 
 #[derive(Clone)]

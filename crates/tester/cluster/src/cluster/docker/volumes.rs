@@ -1,15 +1,7 @@
 //! The named volumes of the test's own containers. All containers that mount one have the same disk.
 
 use super::Refusal;
-use super::daemon::{Daemon, id_of};
-
-#[derive(Clone)]
-pub(super) struct Volume {
-    pub(super) name: String,
-    pub(super) labels: Vec<(String, String)>,
-    /// Its name on the disk. A later volume with the same name has another.
-    pub(super) key: String,
-}
+use super::daemon::{Daemon, Volume, id_of};
 
 impl Daemon {
     pub(super) fn volume(&self, name: &str) -> Result<&Volume, Refusal> {

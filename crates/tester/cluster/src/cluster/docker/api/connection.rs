@@ -7,8 +7,7 @@ use ovid_engine::ClientEvent;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use super::descriptions::API_VERSION;
-use super::streams::Exec;
+use super::super::request::Process;
 use crate::cluster::tasks::Context;
 use crate::cluster::{Cluster, FOREVER};
 
@@ -24,6 +23,18 @@ struct Client {
     host: u32,
     received: Vec<u8>,
     has_finished: bool,
+}
+
+/// A command that a client has created in a container.
+#[derive(Clone)]
+pub(super) struct Exec {
+    pub(super) id: String,
+    pub(super) place: usize,
+    pub(super) process: Process,
+    /// Whether the client wants its standard input, output and error.
+    pub(super) is_attached: [bool; 3],
+    pub(super) has_started: bool,
+    pub(super) exit_code: Option<i32>,
 }
 
 /// A request.
@@ -226,6 +237,7 @@ pub(super) fn header(name: &str, value: impl std::fmt::Display) -> String {
     format!("{name}: {value}\r\n")
 }
 
+pub(super) const API_VERSION: &str = "1.41";
 const HEADERS_MAX: usize = 100;
 const BODY_BYTES_MAX: usize = 64 << 20;
 const TOO_LONG: &str = "its body must have a length of at most 64 MiB";

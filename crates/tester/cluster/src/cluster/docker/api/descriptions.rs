@@ -9,10 +9,9 @@ use serde_json::{Map, Value, json};
 
 use super::super::Refusal;
 use super::super::creation::{Source, find_source};
-use super::super::daemon::{Network, id_of};
+use super::super::daemon::{Network, Volume, id_of};
 use super::super::networks::BRIDGE;
-use super::super::volumes::Volume;
-use super::connection::{Call, Response};
+use super::connection::{API_VERSION, Call, Response};
 use crate::cluster::Cluster;
 
 impl Cluster<'_> {
@@ -258,6 +257,5 @@ fn object(labels: &[(String, String)]) -> Value {
     labels.iter().cloned().collect()
 }
 
-pub(super) const API_VERSION: &str = "1.41";
 const DAEMON_VERSION: &str = "20.10.24";
 const NEVER: &str = "0001-01-01T00:00:00Z";

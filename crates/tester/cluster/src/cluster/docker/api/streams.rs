@@ -6,25 +6,13 @@ use ovid_agent::time::Time;
 use serde_json::json;
 
 use super::super::daemon::id_of;
-use super::super::request::{Position, Process};
+use super::super::request::Position;
 use super::super::{REPLY_TIME, Refusal};
-use super::connection::{Call, Response, head, header};
+use super::connection::{Call, Exec, Response, head, header};
 use super::creation::{check, process};
 use super::descriptions::timestamp;
 use crate::cluster::tasks::Context;
 use crate::cluster::{Cluster, FOREVER};
-
-/// A command that a client has created in a container.
-#[derive(Clone)]
-pub(crate) struct Exec {
-    id: String,
-    place: usize,
-    process: Process,
-    /// Whether the client wants its standard input, output and error.
-    is_attached: [bool; 3],
-    has_started: bool,
-    exit_code: Option<i32>,
-}
 
 impl Context<'_> {
     /// Serves `logs`, and `attach`, which may come before the start.

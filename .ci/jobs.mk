@@ -294,7 +294,7 @@ compose: $(build)
 	tests/systems/compose/with-docker tests/systems/compose/compare.py $(ovid) --seeds $(call size,3,12)
 	# The tests of the stand-in for `docker` expect these answers.
 	tests/systems/compose/with-docker tests/python/programs/docker_session.sh debian-redis
-	PYTHONPATH=$(CURDIR)/target/ci-testcontainers tests/systems/compose/with-docker tests/systems/compose/pull.py $(ovid)
+	tests/systems/compose/with-docker $(python) tests/systems/compose/pull.py $(ovid)
 slurm: private inputs = $(tester) .ci/slurm tests/python
 slurm: $(build)
 	OVID_BIN=$(ovid) .ci/slurm python3 tests/python/run.py test_slurm

@@ -1,5 +1,7 @@
 """What the tests of images and Compose projects share."""
 
+from __future__ import annotations
+
 import functools
 import io
 import os
@@ -8,6 +10,7 @@ import tarfile
 import tempfile
 import textwrap
 from pathlib import Path
+from typing import Any
 
 from images import Image, Layer, base, save
 from systems import InFolder
@@ -89,7 +92,7 @@ def tools():
     return layer.compiled("/usr/bin/agent", AGENT).file("/usr/bin/same", SAME).tar()
 
 
-def image(*layers, name="app", **config):
+def image(*layers: Layer | bytes, name: str = "app", **config: Any) -> Image:
     return Image(name, tools(), *layers, **{"Cmd": ["agent", "serve"], **config})
 
 

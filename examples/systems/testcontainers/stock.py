@@ -1,6 +1,7 @@
 """Keeps the stock of a shop in Redis, and retries when a connection fails."""
 
 import time
+from collections.abc import Callable
 
 import redis
 from redis.backoff import NoBackoff
@@ -12,15 +13,16 @@ class Stock:
         self.redis = redis.Redis(host, port, retry=Retry(NoBackoff(), 0))
 
     def fill(self, item: str, count: int) -> None:
-        self._call("SET", item, count)
+        retry(lambda: self.redis.set(item, count))
 
-    def take(self, item: str) -> int:
+    def take(self, item: str) -> object:
         """Returns how many are left. The bug: Redis may have carried out a command whose reply is lost."""
-        return int(self._call("DECR", item))
+        return retry(lambda: self.redis.decr(item))
 
-    def _call(self, *command: object) -> int:
-        while True:
-            try:
-                return self.redis.execute_command(*command)
-            except redis.ConnectionError:
-                time.sleep(0.1)
+
+def retry(call: Callable[[], object]) -> object:
+    while True:
+        try:
+            return call()
+        except redis.ConnectionError:
+            time.sleep(0.1)

@@ -3,6 +3,7 @@
 import functools
 import json
 import shutil
+import sys
 import textwrap
 from pathlib import Path
 
@@ -13,7 +14,6 @@ from systems import CHECKOUT, EXAMPLES
 from tiers import release_only
 
 PROGRAMS = Path(__file__).resolve().parents[1] / "programs" / "containers"
-LIBRARIES = CHECKOUT / "target" / "ci-testcontainers"
 MODULES = CHECKOUT / "target" / "ci-node" / "node_modules"
 # A client that starts much faster than an SDK.
 CLIENT = """
@@ -42,7 +42,6 @@ def servers():
 class WithSuite(WithImages):
     def setUp(self):
         super().setUp()
-        self.variables["PYTHONPATH"] = str(LIBRARIES)
         self.variables["NODE_PATH"] = str(MODULES)
         self.put("requirements.txt", "testcontainers\n")
 
@@ -64,7 +63,7 @@ class Libraries(WithSuite):
 
     def test_testcontainers_for_python_starts_redis_and_postgresql(self):
         save(self.folder / "images.tar", *servers())
-        self.repeats("python3", "servers.py", "HISTER\n")
+        self.repeats(sys.executable, "servers.py", "HISTER\n")
 
     @release_only
     def test_testcontainers_for_node_starts_redis_and_postgresql(self):
@@ -73,13 +72,13 @@ class Libraries(WithSuite):
 
     def test_the_sdk_for_python_sees_a_daemon(self):
         save(self.folder / "images.tar", image())
-        self.repeats("python3", "sdk_session.py", "done\n")
+        self.repeats(sys.executable, "sdk_session.py", "done\n")
 
     @release_only
     def test_the_example_finds_the_bug_in_its_retry(self):
         save(self.folder / "images.tar", server_images.redis())
         shutil.copytree(EXAMPLES / "testcontainers", self.folder, dirs_exist_ok=True)
-        words = ("--seeds", 3, "--jobs", 1, "--faults", "reset", "--", "python3", "-m", "pytest")
+        words = ("--seeds", 3, "--jobs", 1, "--faults", "reset", "--", sys.executable, "-m", "pytest")
         shown = self.report(*words, status=1)["shown"]
         self.assertRegex(shown["text"], r"(?s)test_each_order_takes_one_item.*reset")
         self.check_replay(shown)

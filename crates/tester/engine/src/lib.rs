@@ -40,7 +40,7 @@ pub use self::console::Console;
 pub use self::debugger::{Attach, DEBUG_PORT, Debugger};
 pub use self::engine::debugging::Debugging;
 pub use self::engine::{
-    Engine, Event, Exchange, Look, NamedHost, Position, Probe, Settings, Sight, Snapshot,
+    ClientEvent, Engine, Event, Exchange, Look, NamedHost, Position, Probe, Settings, Sight, Snapshot,
 };
 pub use self::journal::{Journal, RewindError};
 pub use self::moment::Moment;

@@ -10,11 +10,13 @@
 //! [`reports`] present the outcome, with the command for its [`replay`] and the [`coverage`] of the seeds.
 //! The [`flakiness`] of a suite's tests says which of them are [`steady`], and gives the others a [`ranking`].
 //! A suite can also run on [`linux`] itself.
+//! Faults for a test's own containers need a [`census`] first.
 //! None of them shows the test's [`secrets`].
 
 mod args;
 mod attempt;
 mod causes;
+mod census;
 mod coverage;
 mod date;
 mod debugging;
@@ -150,6 +152,7 @@ fn with_session<T>(
     folders::attach(args, &mut system, scratch.path())?;
     let mut args = args.clone();
     args.tests = secrets::restored(&system.redaction, &args.tests)?;
+    census::take(&args, &mut system, &stop)?;
     let session = Session::new(args.settings(&system), &system, scratch, &stop)?;
     work(&args, &session).map_err(|error| secrets::redact_error(&system.redaction, error))
 }

@@ -11,7 +11,7 @@ const TOPICS = {
   retried: { headline: "fails a try, and passes later", mark: "!", look: "odd", label: "A try fails at " },
   interrupted: { headline: "The run was interrupted here", mark: "■", look: "calm", label: "The run was interrupted at " },
   undecided: { headline: "The run has no verdict", mark: "?", look: "odd", label: "The run has no verdict, after " },
-  cause: { headline: "The cause is here", mark: "◆", look: "failed", label: "Cause: " },
+  cause: { headline: "shows the cause", mark: "◆", look: "failed", label: "Cause: " },
   failed: { headline: "The test fails here", mark: "✗", look: "failed", label: "The test fails at " },
 };
 /** Matches stack traces on standard error, which are listed under "What went wrong". */

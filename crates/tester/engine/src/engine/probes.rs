@@ -1,4 +1,5 @@
-//! Reads the stack at a chosen call of a host, in a copy of the run, and probes which files it has not synced.
+//! Reads the stack at a chosen call of a host, in a copy of the run, and probes which files it has not
+//! synced.
 
 use std::hash::{Hash, Hasher};
 

@@ -1,8 +1,9 @@
 //! Narrows the last fault of a failure, and finds the calls between which it does harm.
 //!
 //! The run without that fault lists the [`Gaps`]. The fault moves into the nearest one, and gets one victim,
-//! the shortest duration and the fewest lost writes with which the failure stays. It then moves to either side
-//! until the run passes, unless it does harm by the calls that it hits. Earlier faults stay as they are, because moving one changes all that follows.
+//! the shortest duration and the fewest lost writes with which the failure stays. It then moves to either
+//! side until the run passes, unless it does harm by the calls that it hits. Earlier faults stay as they are,
+//! because moving one changes all that follows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ struct Inquiry<'a, 's> {
     findings: Findings,
 }
 
-/// Returns a run with narrower faults and the same failure, and its cause. `repeated` is the rerun of `failed`.
+/// Returns a run with narrower faults and the same failure, and its cause. `repeated` is the rerun of
+/// `failed`.
 pub(super) fn explain(
     session: &Session<'_>,
     failed: &Recording,
@@ -192,7 +194,8 @@ impl Inquiry<'_, '_> {
         Ok(())
     }
 
-    /// Lets the fault begin as late as it can while its end stays, which finds the first call that it must hit.
+    /// Lets the fault begin as late as it can while its end stays, which finds the first call that it must
+    /// hit.
     fn postpone(&mut self, gaps: &Gaps, gap: usize) -> anyhow::Result<()> {
         let (original, end) = (self.last.clone(), self.last.start.at + self.last.duration());
         let later = |gap| {
@@ -265,8 +268,8 @@ impl Inquiry<'_, '_> {
         Ok(self.last.synced == Synced::Everything || self.is_total()?)
     }
 
-    /// Lets a power loss take all that is not synced, if the failure stays. One that takes a random part would
-    /// pass at other moments by chance.
+    /// Lets a power loss take all that is not synced, if the failure stays. One that takes a random part
+    /// would pass at other moments by chance.
     fn is_total(&mut self) -> anyhow::Result<bool> {
         let last = self.last.clone();
         self.adopts(&ExactFault { fault: Fault { takes_all: true, ..last.fault.clone() }, ..last })

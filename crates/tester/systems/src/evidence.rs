@@ -33,6 +33,8 @@ pub(crate) struct TestLog {
     /// The finished ones, as lines of JSON.
     pub(crate) commands: String,
     pub(crate) suite: Progress,
+    /// Whether the suite has failed outside its tests, or has not ended.
+    pub(crate) has_suite_trouble: bool,
     /// The host, the place and the start of the part of the suite that runs, if it counts.
     pub(crate) running_part: Option<(u32, usize, Time)>,
     /// Whether the suite has begun its phase before the faults.
@@ -81,6 +83,9 @@ pub(crate) struct Evidence {
     /// choice.
     #[serde(skip)]
     pub(crate) is_shuffled: bool,
+    /// See [`TestLog::has_suite_trouble`].
+    #[serde(skip)]
+    pub(crate) has_suite_trouble: bool,
     /// Whether a test has run that was not chosen.
     #[serde(skip)]
     pub(crate) has_run_others: bool,
@@ -292,6 +297,7 @@ impl Evidence {
         self.suspects_addresses &= !log.suite.has_results();
         self.notes.extend(log.suite.notes.iter().cloned());
         self.may_lack_tests = log.suite.may_lack_tests;
+        self.has_suite_trouble = log.has_suite_trouble;
         (self.is_shuffled, self.has_run_others) = (log.suite.is_shuffled, log.suite.has_run_others);
         self.not_run = NonZeroUsize::new(log.suite.not_run);
         let (tests, gap) = std::mem::take(&mut log.suite).finish(suite);

@@ -27,8 +27,8 @@ pub(crate) fn judge(
     }
     let steady = find_steady(args, session, &mut shown.0, summaries)?;
     let ranking = rank(args, session, summaries, &steady)?;
-    for summary in &mut *summaries {
-        summary.excuse(&ranking);
+    for summary in summaries.iter_mut().filter(|it| it.is_excused(&ranking)) {
+        summary.valid = Validity::Valid;
     }
     let own = summaries.iter().find(|it| it.seed == shown.0.case.seed);
     // A sanitizer's report or a broken test comes before any flake.
@@ -53,7 +53,7 @@ pub(crate) fn is_last_excused(
     summaries: &[Summary],
 ) -> anyhow::Result<bool> {
     let ranking = rank(args, session, summaries, &Steady::default())?;
-    Ok(summaries.last().is_some_and(|last| !last.has_violation && ranking.excuses(&last.tests)))
+    Ok(summaries.last().is_some_and(|last| last.is_excused(&ranking)))
 }
 
 /// A single seed is a replay, which shows its run as it is.

@@ -14,10 +14,10 @@ mod seeds;
 mod stalls;
 mod trials;
 
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_search::{Case, Cause, Machine, Source};
 use ovid_suites::totals::Rank;
-use ovid_suites::{Outcome, PackedTests};
+use ovid_suites::{Outcome, PackedTests, Suite};
 use serde::{Deserialize, Serialize};
 
 use self::needs::Inquiry;
@@ -29,7 +29,12 @@ use crate::run::{Recording, Session};
 /// By the names of the tests.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Ranking(SortedMap<String, Ranked>);
+pub(crate) struct Ranking {
+    tests: SortedMap<String, Ranked>,
+    /// Those that have failed a shard without a rank. No other shard excuses them.
+    #[serde(skip)]
+    unranked: SortedSet<String>,
+}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Ranked {
@@ -62,7 +67,8 @@ impl Ranking {
         let runs_max = RUNS_MIN.saturating_add(u32::try_from(seeds.len()).unwrap_or(u32::MAX));
         let mut trials = Trials::new(args, session, runs_max);
         let mut ranking = Self::default();
-        let is_large = seeds.first().is_some_and(|(_, tests)| tests.shared().len() >= LARGE_SUITE_TESTS);
+        let can_narrow = session.subject.test.suite.as_ref().is_some_and(Suite::is_plain);
+        let is_large = can_narrow && seeds.first().is_some_and(|(_, tests)| tests.shared().len() >= LARGE_SUITE_TESTS);
         for (name, mut tally) in tallies(session, seeds).into_iter().filter(|(name, _)| !is_steady(name)) {
             // The mildest machines have the least to take away, and are the hardest to excuse.
             tally.failed.sort_by_key(|(seed, machine)| {
@@ -70,18 +76,18 @@ impl Ranking {
                 (harsh.map(|source| machine.value(source)), *seed)
             });
             if let Some(need) = Inquiry::new(&mut trials, &name, &tally).least_need(is_large)? {
-                ranking.0.insert(name, need.ranked(&trials));
+                ranking.tests.insert(name, need.ranked(&trials));
             }
         }
         Ok(ranking)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.tests.is_empty()
     }
 
     pub(crate) fn get(&self, test: &str) -> Option<&Ranked> {
-        self.0.get(test)
+        self.tests.get(test)
     }
 
     /// Whether some tests have failed, and none of them fails the run.
@@ -97,7 +103,7 @@ impl Ranking {
         &self,
         session: &Session<'_>,
     ) -> anyhow::Result<Option<(Recording, Option<Recording>)>> {
-        let blamed = self.0.iter().filter(|(_, it)| it.rank.likelihood.fails_run());
+        let blamed = self.tests.iter().filter(|(_, it)| it.rank.likelihood.fails_run());
         let Some((name, Ranked { cause, cases: Some((failing, passing)), .. })) =
             blamed.min_by_key(|(_, it)| (!it.is_first, it.rank.key()))
         else {
@@ -121,13 +127,21 @@ impl Ranking {
         Ok(Some((run, repeated)))
     }
 
+    /// Call this with each failed seed of a shard, before the merge.
+    pub(crate) fn note_unranked(&mut self, tests: &PackedTests) {
+        let failed = tests.shared().into_iter().filter(|test| test.outcome == Outcome::Failed);
+        self.unranked.extend(failed.map(|test| test.name.clone()).filter(|it| !self.tests.contains_key(it)));
+    }
+
     /// Keeps the likelier rank of each test.
     pub(crate) fn merge(&mut self, other: Self) {
-        for (name, ranked) in other.0 {
+        for (name, ranked) in other.tests {
             if self.get(&name).is_none_or(|own| ranked.rank.key() < own.rank.key()) {
-                self.0.insert(name, ranked);
+                self.tests.insert(name, ranked);
             }
         }
+        self.unranked.extend(other.unranked);
+        self.tests.retain(|name, it| it.rank.likelihood.fails_run() || !self.unranked.contains(name));
     }
 }
 

@@ -135,11 +135,10 @@ impl Summary {
         }
     }
 
-    /// Makes it valid if nothing has failed but tests that do not fail the run.
-    pub(crate) fn excuse(&mut self, ranking: &Ranking) {
-        if self.valid == Validity::Invalid && !self.has_violation && ranking.excuses(&self.tests) {
-            self.valid = Validity::Valid;
-        }
+    /// Whether nothing has failed but tests that do not fail the run.
+    pub(crate) fn is_excused(&self, ranking: &Ranking) -> bool {
+        let has_more = self.has_violation || self.evidence.has_suite_trouble;
+        self.valid == Validity::Invalid && !has_more && ranking.excuses(&self.tests)
     }
 
     /// Whether it is a failure of the sweep.
@@ -243,6 +242,9 @@ impl Outcome {
             let mut shard = json::read(path)?;
             for summary in &mut shard.summaries {
                 summary.tests = catalog.pack(summary.tests.unpack(), Detail::ALL);
+                if summary.valid == Validity::Invalid {
+                    shard.ranking.note_unranked(&summary.tests);
+                }
             }
             anyhow::Ok(shard)
         };
@@ -472,7 +474,9 @@ impl Outcome {
         }
         let passed = self.summaries.iter().filter(|summary| summary.valid == Validity::Valid).count();
         let has_failed = |shown: &&Shown| {
-            self.summaries.iter().any(|it| it.seed == shown.seed && it.valid != Validity::Valid)
+            // A ranking may have found the least failure in another seed.
+            self.validity() == Validity::Invalid && !shown.findings.is_empty()
+                || self.summaries.iter().any(|it| it.seed == shown.seed && it.valid != Validity::Valid)
         };
         let mut lines = match self.shown.as_ref().filter(|shown| count == 1 || has_failed(shown)) {
             Some(shown) if count > 1 => {

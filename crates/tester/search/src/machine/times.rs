@@ -13,7 +13,7 @@ use ovid_agent::rng::Rng;
 pub enum TimeOfDay {
     /// The engine's own choice: a whole second before noon in UTC, or the exact time of the test's date.
     Morning,
-    /// This many microseconds after the local midnight that begins the day.
+    /// The local time on that day, in microseconds.
     On(Day, u64),
 }
 
@@ -131,8 +131,8 @@ impl TimeOfDay {
             Day::WinterTime => changes(&changing, date).is_lt(),
             Day::NextYear => date.duration_since(today).as_hours() > 366 * 24 && date.day() == 15,
         });
-        let time = midnight(date.unwrap_or(today)) + SignedDuration::from_micros(us.cast_signed());
-        u64::try_from(time.as_nanosecond()).ok()
+        let time = Time::midnight() + SignedDuration::from_micros(us.cast_signed());
+        u64::try_from(zone.to_timestamp(date.unwrap_or(today).to_datetime(time)).ok()?.as_nanosecond()).ok()
     }
 }
 

@@ -22,7 +22,7 @@ impl Inquiry<'_, '_> {
                 without,
             );
         }
-        let what = "a second or a millisecond that ends at the wrong moment";
+        let what = "a second or a millisecond that ends at the wrong moment, or the brief waits for that";
         let need = self.conclude((Likelihood::Rare, 0), what, case, Some(halfway))?;
         let evidence =
             need.passing.is_some().then(|| "It passes if it begins in the middle of a second.".to_owned());

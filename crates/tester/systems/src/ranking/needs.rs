@@ -220,7 +220,7 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         let needs_haste = failed.len() - slow_failures >= SEEDS_MIN && passed.iter().all(is_slow);
         let (likelihood, what) = match passed.len() {
             0 => (Likelihood::Common, "nothing unusual"),
-            SEEDS_MIN.. if needs_haste && slow_failures == 0 => (Likelihood::Unlikely, INSTANT),
+            SEEDS_MIN.. if needs_haste && slow_failures == 0 && !self.fails(&with(plain, Source::Speed, 1))? => (Likelihood::Unlikely, INSTANT),
             _ if needs_haste => (Likelihood::Common, "a fast machine, or computations that take no time"),
             _ => (Likelihood::Common, CHANCE),
         };
@@ -283,6 +283,9 @@ impl<'a, 'b> Inquiry<'a, 'b> {
                 random if self.fails(&random)? => self.of_accident(source, &random, without),
                 _ => self.conclude((Likelihood::Rare, 0), RELEASED_PORT, case, Some(without)),
             },
+            Source::Pids if !self.fails(&Case { seed: case.seed.wrapping_add(1), ..case.clone() })? => {
+                self.conclude((Likelihood::Rare, 0), CHANCE, case, Some(without))
+            }
             Source::Pids => self.conclude((Likelihood::Unlikely, 0), REUSED_ID, case, Some(without)),
         }
     }

@@ -66,6 +66,7 @@ impl Tester<'_> {
         if !counts {
             self.withhold_only(&withheld);
         }
+        self.log().has_suite_trouble |= outside_tests.is_some() || endless.is_some();
         let has_failed = outside_tests.is_some() || self.log().suite.failure().is_some();
         if let Some(why) = endless.filter(|_| !has_failed) {
             self.cluster().tell(News::Abandoned(Some(why)));

@@ -164,6 +164,18 @@ class Kinds(WithShop):
         for path in (*Path(shown["results"]).glob("*.html"), saved, self.folder / "all.json"):
             self.assertNotIn("s3cret", path.read_text(), path)
 
+    def test_another_symptom_is_no_pass(self):
+        marks = 'os.write(paid, b"x")  # NOTES\n    time.sleep(0.001)\n    os.write(paid, b"y")'
+        check = "assert os.fstat(paid).st_size % 2 == 0\ndef beat"
+        self.put("shop.py", CHATTY.replace('os.write(paid, b"x")  # NOTES', marks).replace("def beat", check))
+        self.shop("python3 -S shop.py")
+        shown = self.explain()
+        expected = [
+            "The run passes if the kill comes just before the first.",
+            "With the kill after the second, it ends in another way, but does not pass.",
+        ]
+        self.assertEqual(shown["cause"]["conditions"], expected, shown["text"])
+
     def test_a_spent_budget_claims_no_edge(self):
         self.put("shop.py", CHATTY)
         self.shop("python3 -S shop.py")

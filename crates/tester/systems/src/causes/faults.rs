@@ -220,7 +220,8 @@ impl Inquiry<'_, '_> {
             }
         }
         let passing = passing.filter(|_| beyond - fails == 1);
-        self.findings.before = Side { call: gaps.call(fails).cloned(), is_edge: passing.is_some() };
+        self.findings.before =
+            Side { call: gaps.call(fails).cloned(), is_edge: passing.is_some(), differs: false };
         self.findings.passing = passing;
         Ok(())
     }
@@ -277,21 +278,29 @@ impl Inquiry<'_, '_> {
 
     fn find_window(&mut self, gaps: &Gaps, gap: usize) -> anyhow::Result<()> {
         let (after, mut before) = (self.find_edge(gaps, gap, false)?, None);
-        let call = after.or(gap.checked_sub(1)).and_then(|it| gaps.call(it)).cloned();
-        self.findings.after = Side { call, is_edge: after.is_some() };
         if self.findings.is_at_call && !matches!(self.findings.loss, Some(Loss::File(_))) {
             before = self.find_edge(gaps, gap, true)?;
         }
-        let call = gaps.call(before.map_or(gap, |it| it - 1)).cloned();
-        self.findings.before = Side { call, is_edge: before.is_some() };
-        if let Some(passing) = before.or(after) {
+        let side = |call: Option<usize>, edge: Option<(usize, Answer)>| Side {
+            call: call.and_then(|it| gaps.call(it)).cloned(),
+            is_edge: edge.is_some_and(|it| it.1 == Answer::Passes),
+            differs: edge.is_some_and(|it| it.1 == Answer::FailsOtherwise),
+        };
+        self.findings.after = side(after.map(|it| it.0).or(gap.checked_sub(1)), after);
+        self.findings.before = side(Some(before.map_or(gap, |it| it.0 - 1)), before);
+        if let Some((passing, _)) = before.into_iter().chain(after).find(|it| it.1 == Answer::Passes) {
             self.findings.passing = gaps.moved(&self.last, passing);
         }
         Ok(())
     }
 
-    /// Returns the gap on one side in which the run passes, while it fails in the neighbouring one.
-    fn find_edge(&mut self, gaps: &Gaps, gap: usize, is_later: bool) -> anyhow::Result<Option<usize>> {
+    /// Returns the gap on one side in which the failure is gone, while it stays in the neighbouring one.
+    fn find_edge(
+        &mut self,
+        gaps: &Gaps,
+        gap: usize,
+        is_later: bool,
+    ) -> anyhow::Result<Option<(usize, Answer)>> {
         let side = gaps.beside(gap, is_later);
         let distinct: Vec<_> = gaps.distinct(gap, &side).take(STRIDES[STRIDES.len() - 1] + 1).collect();
         let mut strides = STRIDES.iter().filter_map(|&rank| distinct.get(rank).or(distinct.last()).copied());
@@ -302,7 +311,7 @@ impl Inquiry<'_, '_> {
             let place = match high {
                 None => strides.find(|&it| it >= low),
                 Some((high, answer)) if high == low => {
-                    return Ok((answer == Answer::Passes).then(|| side[high]));
+                    return Ok(Some((side[high], answer)));
                 }
                 // The gaps before the first of a new kind are like those in which it has failed.
                 Some((high, _)) if !std::mem::replace(&mut has_tried_neighbour, true) => Some(high - 1),

@@ -30,6 +30,8 @@ pub(super) struct Side {
     pub(super) call: Option<Call>,
     /// Whether the run passes if the fault comes just beyond this call.
     pub(super) is_edge: bool,
+    /// Whether it then neither passes nor fails in the same way.
+    pub(super) differs: bool,
 }
 
 /// What a power loss must take.

@@ -246,10 +246,18 @@ impl<'a> Scene<'a> {
         if all.is_empty() {
             all.push(format!("The run passes without the {noun}."));
         }
+        for (side, when) in
+            [(&findings.after, format!("just before {first}")), (&findings.before, format!("after {second}"))]
+        {
+            all.extend(
+                side.differs
+                    .then(|| format!("With the {noun} {when}, it ends in another way, but does not pass.")),
+            );
+        }
         if matches!(findings.loss, Some(Loss::Nothing)) {
             all.push("It also fails if no write is lost.".to_owned());
         }
-        let is_open = !findings.before.is_edge || interrupts(kind) && !findings.after.is_edge;
+        let is_open = [&findings.after, &findings.before].iter().any(|it| !it.is_edge && !it.differs);
         if is_open && findings.other_moments > 0 {
             all.push(format!(
                 "It also fails with the {noun} at {}.",

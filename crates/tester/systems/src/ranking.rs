@@ -68,7 +68,8 @@ impl Ranking {
         let mut trials = Trials::new(args, session, runs_max);
         let mut ranking = Self::default();
         let can_narrow = session.subject.test.suite.as_ref().is_some_and(Suite::is_plain);
-        let is_large = can_narrow && seeds.first().is_some_and(|(_, tests)| tests.shared().len() >= LARGE_SUITE_TESTS);
+        let is_large =
+            can_narrow && seeds.first().is_some_and(|(_, tests)| tests.shared().len() >= LARGE_SUITE_TESTS);
         for (name, mut tally) in tallies(session, seeds).into_iter().filter(|(name, _)| !is_steady(name)) {
             // The mildest machines have the least to take away, and are the hardest to excuse.
             tally.failed.sort_by_key(|(seed, machine)| {

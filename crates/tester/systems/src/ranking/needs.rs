@@ -220,7 +220,11 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         let needs_haste = failed.len() - slow_failures >= SEEDS_MIN && passed.iter().all(is_slow);
         let (likelihood, what) = match passed.len() {
             0 => (Likelihood::Common, "nothing unusual"),
-            SEEDS_MIN.. if needs_haste && slow_failures == 0 && !self.fails(&with(plain, Source::Speed, 1))? => (Likelihood::Unlikely, INSTANT),
+            SEEDS_MIN..
+                if needs_haste && slow_failures == 0 && !self.fails(&with(plain, Source::Speed, 1))? =>
+            {
+                (Likelihood::Unlikely, INSTANT)
+            }
             _ if needs_haste => (Likelihood::Common, "a fast machine, or computations that take no time"),
             _ => (Likelihood::Common, CHANCE),
         };

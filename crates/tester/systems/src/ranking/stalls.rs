@@ -19,7 +19,8 @@ impl Inquiry<'_, '_> {
         let (mut likelihood, mut what) = describe(&least);
         let slowness = case.machine.value(Source::Speed);
         // A race may only happen to have come about on this machine, but a margin is used up by it.
-        let is_excessive = least.need == Kind::Delay && slowness > ORDINARY_SLOWNESS_MAX.max(self.base.value(Source::Speed));
+        let is_excessive =
+            least.need == Kind::Delay && slowness > ORDINARY_SLOWNESS_MAX.max(self.base.value(Source::Speed));
         if slowness != self.base.value(Source::Speed) && least.need != Kind::Switch {
             what = format!("{what}, on {}", slower(slowness));
             likelihood = likelihood.max(match slowness {

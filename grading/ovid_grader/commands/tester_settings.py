@@ -40,10 +40,17 @@ def make(call: Call, choice: lab_choice.Choice, submission: Submission, slots: i
         sanitizers_count=options.sanitizers == "fail",
         fails_fast=options.fail_fast,
         logs_calls=options.syscall_log,
-        causes=ALL_CAUSES if options.explain_all else FIRST_CAUSES if kept.shrink_seconds else NO_CAUSES,
+        causes=_causes(call, kept),
         unavailable=machine_features.unavailable_checks(call, lab, submission.isolation),
         unsearched=DECISIONS[options.unsearched[-1]] if options.unsearched else None,
     )
+
+
+def _causes(call: Call, kept: failures.Failures) -> str:
+    """Under --run-limit, experiments could take the time of later tests, and so change the points."""
+    if call.options.run_limit or call.options.shrink_seconds == 0:
+        return NO_CAUSES
+    return ALL_CAUSES if call.options.explain_all else FIRST_CAUSES if kept.shrink_seconds else NO_CAUSES
 
 
 def _failures(call: Call, submission: Submission) -> failures.Failures:

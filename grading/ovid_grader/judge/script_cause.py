@@ -37,6 +37,7 @@ class Inquiry:
     # Runs a script with the master's `--line-log` at these times.
     run_with_line_log: Callable[[Case, list[float]], Attempt]
     sources: Sources
+    hides_expected: bool
     _passes: dict[tuple[str, ...], Attempt] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -149,7 +150,9 @@ class Inquiry:
         elif since is not None and needs.varied:
             periods.append(trace.before_crash(since))
         if answer := self._wrong_answer():
-            words = re.findall("`([^`]+)`", self.failed.violation.text if self.failed.violation else "")
+            # The text of a violation may say what the answer should have been.
+            violation = None if self.hides_expected else self.failed.violation
+            words = re.findall("`([^`]+)`", violation.text if violation else "")
             words.sort(key=lambda word: word not in answer.text)
             periods += [trace.arrival(word, answer.server, since or 0.0, answer.at) for word in words[:1]]
             periods.append(trace.before(answer.server, answer.at, f"said {quoted(answer.text)}"))

@@ -306,6 +306,7 @@ class ScriptTester(Tester):
                 lambda changed: self._rerun(failed, changed, True, False),
                 lambda known, times: self._in_new_sandbox(known, LAB_PACE, None, False, line_log=times),
                 Sources(self.submission.built),
+                self.settings.hide_expected,
             ).cause(shrinking_runs)
         finally:
             if traced is not failed:

@@ -13,18 +13,23 @@ mod schedule;
 mod trials;
 mod wording;
 
+use ovid_agent::text::{print_note, printable};
 use ovid_search::{Cause, Place};
 
 use crate::args::SystemArgs;
 use crate::file::System;
-use crate::replay;
 use crate::run::{Recording, Session};
+use crate::{replay, secrets};
 
 /// A failure with narrower faults and with their cause, and its rerun.
 pub(crate) struct Narrowed(Recording, Recording);
 
 impl Narrowed {
-    pub(crate) fn of(
+    pub(crate) fn of(session: &Session<'_>, runs: (&Recording, Option<&Recording>)) -> Option<Self> {
+        or_note(session.subject, Self::find(session, runs))
+    }
+
+    fn find(
         session: &Session<'_>,
         (failed, repeated): (&Recording, Option<&Recording>),
     ) -> anyhow::Result<Option<Self>> {
@@ -35,7 +40,7 @@ impl Narrowed {
         let rerun = session.repeat(&narrowed.case)?;
         log::debug!("systems: narrowed the faults");
         if session.blame_snapshot(&narrowed, rerun.as_ref())? {
-            return Self::of(session, (failed, Some(repeated)));
+            return Self::find(session, (failed, Some(repeated)));
         }
         Ok(rerun.filter(|it| it.hash == narrowed.hash).map(|rerun| Self(narrowed, rerun)))
     }
@@ -48,6 +53,23 @@ impl Narrowed {
 /// Replaces a failure and its rerun by the `narrowed` ones, unless it is a race. Without those, it gives a
 /// failure that has no cause yet the one that remains.
 pub(crate) fn conclude(
+    session: &Session<'_>,
+    runs: (&mut Recording, &mut Option<Recording>),
+    narrowed: Option<Narrowed>,
+) {
+    or_note(session.subject, complete(session, runs, narrowed));
+}
+
+/// A failure counts, is shown and is saved, even if its explanation goes wrong.
+pub(crate) fn or_note<T: Default>(system: &System, result: anyhow::Result<T>) -> T {
+    result.unwrap_or_else(|error| {
+        let error = secrets::redact_error(&system.redaction, error);
+        print_note(&printable(&format!("The cause of the failure is incomplete: {error:#}"), "\n"));
+        T::default()
+    })
+}
+
+fn complete(
     session: &Session<'_>,
     (recording, repeated): (&mut Recording, &mut Option<Recording>),
     narrowed: Option<Narrowed>,

@@ -205,8 +205,8 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         }
     } else if let Some(saved::Recurrence { mut run, mut repeated, remark }) = recurrence {
         summaries.push(summarise(&run));
-        let narrowed = causes::Narrowed::of(session, (&run, repeated.as_ref()))?;
-        causes::conclude(session, (&mut run, &mut repeated), narrowed)?;
+        let narrowed = causes::Narrowed::of(session, (&run, repeated.as_ref()));
+        causes::conclude(session, (&mut run, &mut repeated), narrowed);
         remarks.push(remark);
         runs = Some((run, repeated));
     }

@@ -116,9 +116,8 @@ pub(crate) fn write(
     lines.extend(final_reads.and_then(|reads| describe_final_reads(reads, report.validity)));
     lines.extend(remarks);
     lines.push(format!("Messages and logs: {}", page.display()));
-    lines.extend(
-        comparison::write(session.subject, recording, &page, &redaction)?.into_iter().chain(call_log),
-    );
+    let comparison = comparison::write(session.subject, recording, &page, &redaction);
+    lines.extend(causes::or_note(session.subject, comparison).into_iter().chain(call_log));
     if recording.is_complete {
         lines.extend(replay::first_different_line(args, &command, recording, &store));
         lines.extend(recording.debugging_advice());

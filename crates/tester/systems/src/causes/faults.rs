@@ -272,8 +272,22 @@ impl Inquiry<'_, '_> {
     /// Lets a power loss take all that is not synced, if the failure stays. One that takes a random part
     /// would pass at other moments by chance.
     fn is_total(&mut self) -> anyhow::Result<bool> {
-        let last = self.last.clone();
-        self.adopts(&ExactFault { fault: Fault { takes_all: true, ..last.fault.clone() }, ..last })
+        let total = |it: &ExactFault| ExactFault {
+            fault: Fault { takes_all: true, ..it.fault.clone() },
+            ..it.clone()
+        };
+        // What has made the run pass must still do so.
+        let passing = self.findings.passing.as_ref().map(total);
+        if let Some(passing) = &passing
+            && self.answer(passing)? != Some(Answer::Passes)
+        {
+            return Ok(false);
+        }
+        let is_total = self.adopts(&total(&self.last))?;
+        if is_total {
+            self.findings.passing = passing;
+        }
+        Ok(is_total)
     }
 
     fn find_window(&mut self, gaps: &Gaps, gap: usize) -> anyhow::Result<()> {

@@ -21,7 +21,8 @@ pub(crate) fn shrink_and_save(
 ) -> anyhow::Result<Vec<String>> {
     if mode(args) != Mode::On || !is_search(args) && session.settings.shrink_limit.is_zero() {
         let (lines, narrowed) = shrink_and_narrow(session, (recording, repeated))?;
-        return causes::conclude(session, (recording, repeated), narrowed).map(|()| lines);
+        causes::conclude(session, (recording, repeated), narrowed);
+        return Ok(lines);
     }
     let trail = Arc::clone(&repeated.as_ref().unwrap_or(recording).evidence.trail);
     let describe = |rerun: Option<&Recording>| {
@@ -45,7 +46,7 @@ pub(crate) fn shrink_and_save(
         shrunk.hash = original.hash.clone();
     }
     // The file keeps the wider faults, which are more likely to outlast an edit.
-    causes::conclude(session, (recording, repeated), narrowed)?;
+    causes::conclude(session, (recording, repeated), narrowed);
     let cause = recording.explanation.as_ref().map(|it| &it.cause);
     let line = save(args, session, (original, shrunk), cause, checks);
     lines.push(line.unwrap_or_else(|error| format!("The failure is NOT SAVED: {error:#}.")));
@@ -58,7 +59,7 @@ fn shrink_and_narrow(
 ) -> anyhow::Result<(Vec<String>, Option<Narrowed>)> {
     let mut narrowed = None;
     let summary = session.shrink_unless(recording, repeated, |failed, rerun| {
-        narrowed = Narrowed::of(session, (failed, Some(rerun)))?;
+        narrowed = Narrowed::of(session, (failed, Some(rerun)));
         Ok(narrowed.as_ref().is_some_and(|it| !it.has_holds()))
     })?;
     Ok((Vec::from_iter(summary), narrowed))

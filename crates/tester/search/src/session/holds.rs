@@ -39,7 +39,7 @@ pub enum Need {
     Stall,
     /// Only time must pass: the failure stays if the hold is elsewhere, or if no other thread uses it.
     Delay,
-    /// The hold could not be varied, or the budget has ended.
+    /// Varying the hold has shown none of these, or the budget has ended.
     Unknown,
 }
 
@@ -265,7 +265,9 @@ impl<S: Subject> Experiments<'_, S> {
         for control in &controls {
             let Some(found) = self.run(control)? else { return Ok(reduced) };
             if found.fails() {
-                return Ok(Reduced { need: Need::Delay, ..reduced });
+                // A brief hold after others may be the last of several switches.
+                let is_unclear = need == Need::Switch && reduced.run.case.holds != Some(0);
+                return Ok(Reduced { need: if is_unclear { Need::Unknown } else { Need::Delay }, ..reduced });
             }
         }
         Ok(Reduced { need, ..reduced })

@@ -58,8 +58,8 @@ pub(super) fn test(args: &TestArgs, stop: &Arc<AtomicBool>) -> anyhow::Result<Va
 fn search(session: &Session<'_>) -> anyhow::Result<(Recording, Option<Recording>, Vec<String>)> {
     let args = session.subject.args;
     let (first, count) = (args.seeds().next().unwrap_or_default(), args.test_count);
-    // The grader repeats only the runs that fail.
-    let repeats_last = args.for_grader.is_none();
+    // The grader repeats a failure itself, unless it asks for shrinking, which needs the rerun.
+    let repeats_last = args.for_grader.is_none() || args.stepping.shrink_limit.is_some_and(|it| it > 0);
     if count == 1 && repeats_last {
         let (recording, repeated) = session.run_twice(&session.case(first))?;
         return Ok((recording, repeated, Vec::new()));

@@ -114,7 +114,8 @@ impl Server {
             (request, Some(run)) => {
                 if matches!(request, Request::Console | Request::StopAt { .. } | Request::BeginLineLog { .. })
                 {
-                    // What a person does cannot be repeated, and a snapshot has neither a stop nor a line log.
+                    // What a person does cannot be repeated, and a snapshot has neither a stop nor a line
+                    // log.
                     run.journal.leave().map_err(io::Error::other)?;
                 }
                 let (state, steps_max) = (run.state.clone(), Rc::clone(&self.steps_max));

@@ -35,8 +35,8 @@ pub struct Sighting {
     pub thread_id: i32,
     /// The address of its goroutine, or else the thread's id.
     pub actor: u64,
-    /// Whether a hold would take effect only where Python switches threads. [`Hold::place`](crate::Hold::place)
-    /// then has the last line before that.
+    /// Whether a hold would take effect only where Python switches threads.
+    /// [`Hold::place`](crate::Hold::place) then has the last line before that.
     pub runs_on: bool,
     /// By the program's clock.
     pub at_ns: u64,

@@ -6,9 +6,9 @@
 //! from an autograder for [`gradescope`] or from a script's [`verdicts`]. Its [`timeline`] says what may have
 //! made a test fail. [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
 //!
-//! A run may have another [`order`] of the tests. The [`output`] of a part is read as a stream. A
-//! [`watchdog`] ends a part that makes no progress, and a [`catalog`] keeps the results of many seeds in the
-//! space of one.
+//! A run may have another [`order`] of the tests, which fills the [`slots`] of its commands. The [`output`]
+//! of a part is read as a stream. A [`watchdog`] ends a part that makes no progress, and a [`catalog`] keeps
+//! the results of many seeds in the space of one.
 //!
 //! This crate does not depend on a cluster. The caller runs each part and provides its [`Outputs`].
 //!
@@ -33,6 +33,7 @@ mod progress;
 mod reading;
 mod reporters;
 mod runner;
+mod slots;
 mod tap;
 mod timeline;
 pub mod totals;

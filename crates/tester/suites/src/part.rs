@@ -5,10 +5,10 @@ use std::{fs, io};
 
 use ovid_shell::{Command, Ending};
 
-use crate::order::{self, Template};
 use crate::output::Output;
 use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult, failed_tests};
 use crate::runner::{self, Format};
+use crate::slots::{self, Template};
 use crate::{
     FOLDER, Suite, ctest, go, go_plan, gradescope, java, junit, libtest, nextest, reporters, tap, verdicts,
 };
@@ -173,8 +173,8 @@ impl Part {
         let has_reporters = self.formats.contains(&Format::Events) || suite.lab_files.is_some();
         Installation {
             binary: self.binary.clone(),
-            go_wrapper: self.wraps_go.then(|| go::wrapper(&order::go_flags_of_script(suite))),
-            settings: has_reporters.then(|| order::settings(suite, chosen)),
+            go_wrapper: self.wraps_go.then(|| go::wrapper(&slots::go_flags_of_script(suite))),
+            settings: has_reporters.then(|| slots::settings(suite, chosen)),
             lab_files: suite.lab_files.as_ref().map(|names| names.join("\0")),
             formats: self.formats.clone(),
             results: match &self.source {

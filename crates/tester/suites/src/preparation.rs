@@ -14,7 +14,7 @@ pub use self::compilation::BuildFailure;
 pub(crate) use self::doctests::is_name as is_doctest;
 use crate::part::{Part, Silence, Source};
 use crate::runner::{self, Format, Runner};
-use crate::{Suite, gradescope, junit, order, reporters};
+use crate::{Suite, gradescope, junit, reporters, slots};
 
 /// Runs the file's own script `build`, if it has one.
 pub fn build(script: Option<&Command>, base: &Path) -> anyhow::Result<()> {
@@ -96,7 +96,7 @@ fn whole(suite: &Suite, original: &Command, base: &Path) -> Part {
     }
     let tools = if suite.is_implied { BuildTools::default() } else { BuildTools::of(base) };
     let junit_shuffle =
-        |runner| order::junit_shuffle(runner).filter(|_| suite.is_plain() && !tools.orders_junit);
+        |runner| slots::junit_shuffle(runner).filter(|_| suite.is_plain() && !tools.orders_junit);
     let has_script = commands.iter().any(|(runner, words)| runner.is_none() && words[0].text != "cd");
     for (place, (runner, words)) in commands.into_iter().enumerate().rev() {
         // A `once` command is a suite only for the runners of `ends_with_runner`.

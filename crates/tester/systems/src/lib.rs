@@ -2,16 +2,15 @@
 //!
 //! This crate is a subject of [`ovid_search`]. It turns a file, its [`args`] and its [`folders`] into a
 //! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`], the [`paces`] of
-//! starts and its [`machines`], and [`watchers`] find the faults' moments. Between the seeds, a [`sweep`] tries each fault in each
-//! gap between two calls.
+//! starts and its [`machines`], and [`watchers`] find the faults' moments. Between the seeds, a [`sweep`]
+//! tries each fault in each gap between two calls.
 //!
 //! A run's [`evidence`] says what it has tested. A failure gets one of the [`causes`], is [`saved`] as a test
-//! that outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
-//! [`reports`] present the outcome, with the command for its [`replay`] and the [`coverage`] of the seeds.
-//! The [`flakiness`] of a suite's tests says which of them are [`steady`], and gives the others a [`ranking`].
-//! A suite can also run on [`linux`] itself.
-//! Faults for a test's own containers need a [`census`] first.
-//! None of them shows the test's [`secrets`].
+//! that outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`]
+//! and [`reports`] present the outcome, with the command for its [`replay`] and the [`coverage`] of the
+//! seeds. The [`flakiness`] of a suite's tests says which of them are [`steady`], and gives the others a
+//! [`ranking`]. A suite can also run on [`linux`] itself. Faults for a test's own containers need a
+//! [`census`] first. None of them shows the test's [`secrets`].
 
 mod args;
 mod attempt;

@@ -1,5 +1,5 @@
-//! Chooses the machine of a run: which [sources of variation](Source) its seed decides, and which the system's
-//! file or the command has fixed.
+//! Chooses the machine of a run: which [sources of variation](Source) its seed decides, and which the
+//! system's file or the command has fixed.
 
 use jiff::tz::TimeZone;
 use ovid_search::{Case, Machine, Scope, Source};

@@ -1,6 +1,7 @@
 //! Numbers the holds of all hosts in one sequence. A run that is limited to its first holds is the same up to
 //! the next one, so bisection finds the hold on which a failure depends. A
-//! [`HoldPoint`](ovid_stepper::HoldPoint) then replaces that hold by one whose place and length can be varied.
+//! [`HoldPoint`](ovid_stepper::HoldPoint) then replaces that hold by one whose place and length can be
+//! varied.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -105,8 +106,8 @@ impl Engine {
         &self.holds.trail
     }
 
-    /// With [`Preemption::takes_stacks`], the stack of the thread at the last hold or at the point, and then that of
-    /// its first rival that had to wait. Each has the program's own frames, as far as they are known.
+    /// With [`Preemption::takes_stacks`], the stack of the thread at the last hold or at the point, and then
+    /// that of its first rival that had to wait. Each has the program's own frames, as far as they are known.
     pub fn held_stacks(&self) -> &[Vec<Frame>] {
         &self.holds.stacks
     }

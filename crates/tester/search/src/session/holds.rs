@@ -54,8 +54,8 @@ pub(super) struct Reduced<E> {
 }
 
 impl<S: Subject> Session<'_, S> {
-    /// Returns `None` if the case does not fail, if it needs no hold, or if the budget ends too early to tell.
-    /// It takes about 10 to 15 runs. `during` says when the failed test has run in a run that `fails`.
+    /// Returns `None` if the case does not fail, if it needs no hold, or if the budget ends too early to
+    /// tell. It takes about 10 to 15 runs. `during` says when the failed test has run in a run that `fails`.
     pub fn least_holds(
         &self,
         case: &Case,
@@ -190,7 +190,8 @@ impl<S: Subject> Experiments<'_, S> {
         }
     }
 
-    /// Holds a thread only where `hold` was, at the first visit or else at the last. `unheld` has the start of its trail.
+    /// Holds a thread only where `hold` was, at the first visit or else at the last. `unheld` has the start
+    /// of its trail.
     fn hold_alone(
         &mut self,
         (unheld, from_ns, trail): &(Case, u64, Vec<Sighting>),

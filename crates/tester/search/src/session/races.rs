@@ -28,8 +28,8 @@ struct Rival<E> {
 }
 
 impl<S: Subject> Session<'_, S> {
-    /// Replaces a repeatable failure and its rerun by those with the least holds, and explains it if a race or a
-    /// stall is its cause. Returns a sentence about the holds, if it needs any.
+    /// Replaces a repeatable failure and its rerun by those with the least holds, and explains it if a race
+    /// or a stall is its cause. Returns a sentence about the holds, if it needs any.
     pub(super) fn explain_holds(
         &self,
         recording: &mut Recorded<S>,
@@ -235,8 +235,8 @@ fn place(label: &str, host: &str, text: &str, action: String) -> Place {
     Place { label: label.to_owned(), host: host.to_owned(), line, action, stack: Vec::new() }
 }
 
-/// The calls that have led to a line. A runtime shows its stack a moment later, so that must still have the line's
-/// function.
+/// The calls that have led to a line. A runtime shows its stack a moment later, so that must still have the
+/// line's function.
 fn callers(line: Option<&Line>, frames: &[Frame]) -> Vec<Line> {
     let stack = Line::own(frames);
     let Some(line) = line else { return stack };

@@ -96,8 +96,8 @@ impl Entries {
     }
 }
 
-/// An order of all folders. It begins at some hash, and goes up or down from there, so any three names come in
-/// each of their orders for some seed. A listing can continue at a position without sorting the folder.
+/// An order of all folders. It begins at some hash, and goes up or down from there, so any three names come
+/// in each of their orders for some seed. A listing can continue at a position without sorting the folder.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Order {
     start: u64,

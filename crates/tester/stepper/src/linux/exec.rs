@@ -2,8 +2,8 @@
 //! that need no system call: the kernel's vDSO and the random bytes on its stack.
 //!
 //! [`commands`] starts the first process, and further ones from outside. [`relocation`] undoes randomized
-//! addresses, and [`scattering`] lets the seed choose them. In a container, a process has a user from the image's [`accounts`], and [`loading`] gives it
-//! the image's own loader.
+//! addresses, and [`scattering`] lets the seed choose them. In a container, a process has a user from the
+//! image's [`accounts`], and [`loading`] gives it the image's own loader.
 
 mod accounts;
 pub(super) mod commands;

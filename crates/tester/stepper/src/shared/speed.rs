@@ -111,12 +111,13 @@ impl Shared {
         }
     }
 
-    /// Sometimes waits until the clock's millisecond ends. Apart from the start of a test, that takes at most a
-    /// quarter of the time.
+    /// Sometimes waits until the clock's millisecond ends. Apart from the start of a test, that takes at most
+    /// a quarter of the time.
     ///
-    /// An event loop rounds the monotonic clock down, so its timer is early if a millisecond ends right after it
-    /// is set. A wait there would make up for that. So for this clock it stops just short of the end, which then
-    /// comes at one of the next readings. Some waits end anywhere, or all seeds would keep the same phase.
+    /// An event loop rounds the monotonic clock down, so its timer is early if a millisecond ends right after
+    /// it is set. A wait there would make up for that. So for this clock it stops just short of the end,
+    /// which then comes at one of the next readings. Some waits end anywhere, or all seeds would keep the
+    /// same phase.
     fn reach_edge(&self, clock: i32) {
         let (speed, now_ns, is_calendar) = (&self.speed, self.clock.now(), is_calendar(clock));
         let left_ns = MILLISECOND_NS - (self.clock.origin(clock).unwrap_or(0) + now_ns) % MILLISECOND_NS;
@@ -124,7 +125,8 @@ impl Shared {
         if left_ns <= NEAR_NS || is_calendar && take_one(&speed.fresh_readings) {
             self.clock.spend(if speed.random.one_in(EDGE_ODDS) { left_ns } else { 0 });
         } else if now_ns >= next_ns.get() {
-            // A runtime reads its clock so often that every wake-up would be late if each reading had a chance.
+            // A runtime reads its clock so often that every wake-up would be late if each reading had a
+            // chance.
             self.clock.spend(match speed.random.below(4) {
                 0 | 1 => 0,
                 2 => speed.random.below(MILLISECOND_NS),

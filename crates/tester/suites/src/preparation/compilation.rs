@@ -13,10 +13,10 @@ use ovid_shell::{self as shell, Command, Word, excerpt, quotation, quoted};
 use serde_json::json;
 
 use super::doctests::{self, Doctests};
-use crate::order::{self, Slot};
 use crate::output::Output;
 use crate::part::{Part, Silence, Source};
 use crate::runner::{self, Format, Runner};
+use crate::slots::{self, Slot};
 use crate::{FOLDER, Suite, go, libtest};
 
 /// How a tool would have started a test binary.
@@ -264,7 +264,7 @@ impl Compiled<'_> {
                 part.slot(Slot::GoTests)
             });
             let can_shuffle = suite.is_plain() && memchr::memmem::find(&bytes, b"test.shuffle").is_some();
-            let shuffle = order::go_shuffle(words.iter().map(|it| &*it.text)).filter(|_| can_shuffle);
+            let shuffle = slots::go_shuffle(words.iter().map(|it| &*it.text)).filter(|_| can_shuffle);
             let shuffle = shuffle.map(|slot| part.slot(slot)).unwrap_or_default();
             part.go_plan =
                 crate::go_plan::tests(&self.base.join(&start.folder), &bytes, &arguments.join(" "));
@@ -277,7 +277,7 @@ impl Compiled<'_> {
         } else {
             let tests =
                 part.slot(Slot::LibtestTests { is_exact: arguments.iter().any(|it| it == "--exact") });
-            let shuffle = order::libtest_shuffle(&bytes, &arguments).filter(|_| suite.is_plain());
+            let shuffle = slots::libtest_shuffle(&bytes, &arguments).filter(|_| suite.is_plain());
             let shuffle = shuffle.map(|slots| slots.map(|it| part.slot(it))).unwrap_or_default();
             self.cargo_line(start, &mut part, copy, &(arguments.join(" ") + &tests), &shuffle)
         };

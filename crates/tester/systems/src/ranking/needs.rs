@@ -157,8 +157,8 @@ impl<'a, 'b> Inquiry<'a, 'b> {
         Ok(all.expect("the machine that fails is not the one that has passed"))
     }
 
-    /// Every change gives a test other random numbers and turns. So if it fails often, further seeds must rule
-    /// out chance.
+    /// Every change gives a test other random numbers and turns. So if it fails often, further seeds must
+    /// rule out chance.
     fn failing_plain_case(&mut self, plain: &Case) -> Result<Option<Case>, Stop> {
         let is_frequent = self.tally.failed.len() * 3 >= self.tally.passed.len();
         for step in 0..if is_frequent { PLAIN_SEEDS_MAX } else { 1 } {

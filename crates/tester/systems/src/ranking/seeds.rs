@@ -9,8 +9,8 @@ use ovid_suites::totals::Likelihood;
 use super::needs::{Inquiry, Need, ORDINARY_SLOWNESS_MAX, Stop, with};
 
 impl Inquiry<'_, '_> {
-    /// `None` if the budget has ended before any seed was reduced. Of a large suite, the experiments run only the
-    /// test itself, if that fails too.
+    /// `None` if the budget has ended before any seed was reduced. Of a large suite, the experiments run only
+    /// the test itself, if that fails too.
     pub(super) fn least_need(mut self, is_large: bool) -> anyhow::Result<Option<Need>> {
         let mut needs = Vec::new();
         if let Err(Stop::Error(error)) = self.examine(is_large, &mut needs) {

@@ -40,8 +40,8 @@ impl Inquiry<'_, '_> {
     }
 }
 
-/// A stall at one line is a window in the program, and a defect however rarely a thread stops there. Time that
-/// may pass anywhere only uses up a margin, which the test's author has chosen.
+/// A stall at one line is a window in the program, and a defect however rarely a thread stops there. Time
+/// that may pass anywhere only uses up a margin, which the test's author has chosen.
 fn describe(LeastHolds { need, count, total, length, place, .. }: &LeastHolds) -> (Likelihood, String) {
     let (place, ms) =
         (place.rsplit('/').next().unwrap_or(place), |it: &Duration| it.as_micros().div_ceil(1000));

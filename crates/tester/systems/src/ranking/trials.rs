@@ -75,7 +75,8 @@ impl<'a> Trials<'a> {
         trial
     }
 
-    /// These experiments need whole runs, so they have a budget of their own. `None` if that does not suffice.
+    /// These experiments need whole runs, so they have a budget of their own. `None` if that does not
+    /// suffice.
     pub(super) fn least_holds(&mut self, case: &Case, test: &str) -> anyhow::Result<Option<LeastHolds>> {
         let Some(left) = self.searches_left.checked_sub(1) else { return Ok(None) };
         self.searches_left = left;

@@ -1,4 +1,5 @@
-//! Notices when a test of a suite begins, so that each test gets its share of a [`Variation`](crate::Variation).
+//! Notices when a test of a suite begins, so that each test gets its share of a
+//! [`Variation`](crate::Variation).
 //!
 //! ovid's reporters and Go's runner announce a test with one write, and Rust's runner names a new thread.
 

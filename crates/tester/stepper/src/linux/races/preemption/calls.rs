@@ -24,7 +24,8 @@ pub(super) struct Calls {
 }
 
 impl Holds {
-    /// Whether to ask [`Self::holds_before`]. Unless a thread is at its point, the call must also be observable.
+    /// Whether to ask [`Self::holds_before`]. Unless a thread is at its point, the call must also be
+    /// observable.
     pub(crate) fn may_hold_before(
         &mut self,
         threads: ThreadTable<'_>,

@@ -54,7 +54,7 @@ ASSUMPTIONS = {
         assert first.pid != second.pid""",
     "much_speed": """
         began = time.monotonic()
-        for _ in range(200):
+        for _ in range(400):
             os.stat(".")
         assert time.monotonic() - began < 0.065""",
     "expiry": f"""
@@ -117,7 +117,7 @@ print("probe", json.dumps({
 SERVER = """import os, socket, time
 os.mkdir("d"), os.mknod("d/a"), os.mknod("d/b")
 began = time.monotonic()
-[os.stat("d") for _ in range(200)]
+[os.stat("d") for _ in range(400)]
 answer = f"{os.listdir('d')[0]} {'fast' if time.monotonic() - began < 0.01 else 'slow'}"
 listener = socket.create_server(("0.0.0.0", 6000))
 while True:

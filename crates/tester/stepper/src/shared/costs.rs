@@ -61,7 +61,8 @@ impl Shared {
         if self.clock.is_steady.get() {
             return;
         }
-        self.owe(price_ns);
+        // The price is that of a busy host.
+        self.owe(price_ns / 2);
         let now_ns = self.clock.now();
         let end_ns = self.backlog_end_ns.get().min(FOREVER_NS).max(now_ns) + price_ns;
         self.backlog_end_ns.set(end_ns);

@@ -147,8 +147,8 @@ pub(crate) const MILLISECOND_NS: u64 = 1_000_000;
 pub(crate) const INTERPRETER_START_NS: u64 = 8 * MILLISECOND_NS;
 const SLOWNESS_MAX: u64 = 1000;
 const CALL_NS: u64 = 4_000;
-const INTERPRETED_CALL_NS: u64 = 20_000;
-const READING_NS: u64 = 2_000;
+const INTERPRETED_CALL_NS: u64 = 10_000;
+const READING_NS: u64 = 1_000;
 /// Each stall ends a step, so a smaller debt waits for more.
 const DEBT_NS_MAX: u64 = 300_000;
 const LONG_LAP_NS: u64 = 4 * MILLISECOND_NS;

@@ -90,13 +90,75 @@ class Requests(WithSuite):
         save(self.folder / "images.tar", image())
 
     def test_an_unsupported_request_names_itself_and_leaves_no_verdict(self):
+        bind = "'POST', '/containers/create', {'Image': 'app', 'HostConfig': {'Binds': "
         for request, why in [
             ("'GET', '/events'", "`GET /events`"),
             ("'POST', '/containers/create', {'Image': 'app', 'Tty': True}", '"Tty": true'),
             ("'POST', '/images/create?fromImage=redis&tag=7'", "`docker pull redis:7`"),
+            (f"{bind}['/etc/passwd:/a']}}}}", "/etc/passwd is not among the test's own files"),
+            (f"{bind}['/etc/absent:/a']}}}}", "/etc/absent is not among the test's own files"),
         ]:
             with self.subTest(request):
                 self.assertIn(why, self.script(f"call({request})", status=2))
+
+    def test_too_much_input_leaves_no_verdict(self):
+        script = """
+            name, _ = start("app")
+            command = call("POST", f"/containers/{name}/exec", {"Cmd": ["id"], "AttachStdin": True})["Id"]
+            with socket.create_connection(("localhost", 2375)) as own:
+                own.sendall(f"POST /exec/{command}/start HTTP/1.1\\r\\n\\r\\n".encode())
+                own.recv(999)
+                for _ in range(80):
+                    own.sendall(bytes(1 << 20))
+                own.shutdown(socket.SHUT_WR)
+                own.makefile("rb").read()
+        """
+        self.assertIn("up to 64 MiB of input", self.script(script, status=2))
+
+    def test_a_request_waits_until_the_answer_before_it_has_left(self):
+        self.script("""
+            open("/tmp/large", "wb").write(bytes(12 << 20))
+            name, _ = start("app", HostConfig={"Binds": ["/tmp/large:/large"], "PortBindings": {"80/tcp": []}})
+            with socket.create_connection(("localhost", 2375)) as own:
+                own.sendall(f"GET /containers/{name}/archive?path=/large HTTP/1.1\\r\\n\\r\\n".encode())
+                own.sendall(f"DELETE /containers/{name}?force=1 HTTP/1.0\\r\\n\\r\\n".encode())
+                time.sleep(1)
+                same(len(call("GET", "/containers/json")), 1)
+                assert len(own.makefile("rb").read()) > 12 << 20
+            same(call("GET", "/containers/json"), [])
+        """)
+
+    def test_a_deeper_mount_hides_a_part_of_a_bind_also_after_a_wipe(self):
+        for path in ["conf/app.yml", "conf/other.yml", "conf/data/hidden", "test.yml"]:
+            self.put(path, f"{path}\n")
+        self.script("""
+            here = os.getcwd()
+            binds = [f"{here}/test.yml:/conf/app.yml", f"{here}/conf:/conf", "data:/conf/data", "/tmp/a/b:/new"]
+            name, _ = start("app", HostConfig={"Binds": binds, "PortBindings": {"80/tcp": []}})
+            def inside(script):
+                return subprocess.check_output(["docker", "exec", name, "sh", "-c", script], text=True).split()
+            look = "cat /conf/app.yml /conf/other.yml; ls /conf/data; ls /new"
+            same(inside(look), ["test.yml", "conf/other.yml"])
+            inside("echo changed >/conf/other.yml")
+            subprocess.run(["ovid-control", "wipe", name], check=True)
+            same(inside(look), ["test.yml", "conf/other.yml"])
+        """)
+
+    def test_only_valid_names_of_images_reach_an_engine(self):
+        asked = self.outside / "asked"
+        self.put(self.outside / "bin/docker", f'#!/bin/sh\n[ $1 = image ] && echo "$5" >>{asked}\nexit 1\n')
+        valid = ["abc123", "docker:dind", "my.host:5000/a__b/c-d:V1.0", f"a@sha256:{'0' * 64}", "0" * 64]
+        invalid = ["-h", "oci", "oci:a", "dir:/tmp", "docker-archive:a.tar", "containers-storage:[vfs@/a]b"]
+        invalid += ["docker://a", "sha256:abc", "../a", "App", "a b", "a:", "a@b"]
+        self.script(f"""
+            for names, why in [({valid}, "No such image"), ({invalid}, "Invalid reference format")]:
+                for name in names:
+                    same(call("POST", "/containers/create", dict(Image=name))["message"], why + ": " + name)
+            with socket.create_connection(("localhost", 2375)) as own:
+                own.sendall(b"GET /images/oci:a/json HTTP/1.0\\r\\n\\r\\n")
+                same(own.recv(12), b"HTTP/1.1 400")
+        """)
+        self.assertEqual(asked.read_text().split(), ["abc123:latest", *valid[1:]])
 
     def test_a_suite_without_such_a_library_gets_no_daemon(self):
         (self.folder / "requirements.txt").unlink()

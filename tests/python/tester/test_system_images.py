@@ -225,7 +225,7 @@ class Images(WithImages):
         marked = self.marked()
         self.system(top="")
         self.refuses("neither Docker nor Podman has the image app", "podman: this is a mock")
-        answers = f"'image inspect'*app) cat built;; 'save {marked.id}') cat images.tar;; *) exit 1"
+        answers = f"'image inspect'*app:latest) cat built;; 'save {marked.id}') cat images.tar;; *) exit 1"
         self.put(self.outside / "bin/podman", f'#!/bin/sh\ncase "$*" in {answers}; esac\n')
         self.edit("system.toml", "[test]", f"[test]\nbuild = 'echo {marked.id} >built'")
         self.assertIn("podman save", self.passes())

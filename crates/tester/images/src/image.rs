@@ -1,6 +1,6 @@
 //! Container images. An [`archive`] has their files as its [`contents`], and its [`catalog`] says which
 //! belong to which name. [`unpacking`] puts each [`layer`] into the [`cache`] once, and merges the [`layers`]
-//! of each image there. [`pruning`] removes them.
+//! of each image there. [`pruning`] removes them. Only names that follow the [`grammar`] reach Docker.
 //!
 //! **Invariant.** Whatever is used of an image has the digest that its configuration states, and the digest
 //! of that configuration is the image's id.
@@ -9,6 +9,7 @@ mod archive;
 pub mod cache;
 mod catalog;
 mod contents;
+mod grammar;
 mod layer;
 mod layers;
 mod node;
@@ -21,7 +22,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::{listed, print_note};
 use ovid_engine::FileAttributes;
@@ -31,6 +32,7 @@ use self::archive::{Archive, Origin};
 pub(crate) use self::catalog::HealthDefaults;
 pub use self::catalog::{Defaults, architecture};
 use self::catalog::{Entry, Reference};
+pub use self::grammar::unambiguous;
 use self::layers::Tree;
 pub use self::pruning::prune;
 use self::unpacking::Unpacked;
@@ -187,10 +189,13 @@ impl Images {
     }
 
     fn find_local(&self, name: &str, state: &mut State) -> anyhow::Result<Option<Image>> {
-        ensure!(!name.starts_with('-'), "`{name}` is not the name of an image");
+        let Some(checked) = unambiguous(name) else {
+            state.refusals.insert(name.to_owned(), "\n  This is not a valid name of an image.".to_owned());
+            return Ok(None);
+        };
         let mut refusals = String::new();
         for program in ["docker", "podman"] {
-            match tools::output(&[program, "image", "inspect", "--format", "{{.Id}}", name]) {
+            match tools::output(&[program, "image", "inspect", "--format", "{{.Id}}", &checked]) {
                 Ok((id, _)) => {
                     let origin = Origin::Engine { program, id: id.trim().to_owned() };
                     let archive = Archive::open(origin, self.bytes_max)?;

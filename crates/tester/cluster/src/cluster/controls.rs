@@ -71,6 +71,7 @@ impl Context<'_> {
         if self.cluster().may_start(id) && !self.cluster().node(id).is_installed {
             let texts = server.files.clone();
             self.cluster().on_disk(id, (), move |machine, files| machine.write_files(files, &texts))?;
+            self.cluster().restore_uploads(id)?;
             if let Some(setup) = &server.setup {
                 self.set_up(id, setup).await?;
             }

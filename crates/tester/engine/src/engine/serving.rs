@@ -15,6 +15,8 @@ pub enum ClientEvent {
     Sent(Vec<u8>),
     /// It sends no more, but may still read.
     Finished,
+    /// It has made room for the rest of what it is sent.
+    CaughtUp,
 }
 
 #[derive(Clone, Default)]
@@ -67,6 +69,11 @@ impl Engine {
         self.serving.clients.contains_key(&number) && self.network().is_unread(SocketId(number))
     }
 
+    /// Whether bytes wait until a client has room. [`ClientEvent::CaughtUp`] tells when they have left.
+    pub fn has_unsent_answer(&self, number: u64) -> bool {
+        self.serving.clients.get(&number).is_some_and(|it| !it.unsent.is_empty())
+    }
+
     /// Returns whether there is a new event.
     pub(super) fn serve_clients(&mut self) -> bool {
         if self.serving.listeners.is_empty() || !self.network().take_master_wake() {
@@ -82,7 +89,11 @@ impl Engine {
         }
         for number in self.serving.clients.keys().copied().collect::<Vec<_>>() {
             self.read_requests(number);
+            let (host, was_behind) = (self.serving.clients[&number].host, self.has_unsent_answer(number));
             self.flush_answers(number);
+            if was_behind && !self.has_unsent_answer(number) {
+                self.emit(self.now, host, Event::Client(number, ClientEvent::CaughtUp));
+            }
         }
         self.sequence > before
     }

@@ -70,6 +70,7 @@ impl Context<'_> {
             if call.is_last {
                 break;
             }
+            self.await_room(client).await;
         }
         self.cluster().hang_up(client);
         Ok(())

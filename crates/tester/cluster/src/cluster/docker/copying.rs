@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ovid_engine::Files;
 
 use super::Refusal;
-use super::daemon::Item;
+use super::daemon::{Daemon, Item, Recipe};
 use crate::cluster::Cluster;
 use crate::cluster::mailbox::{Caller, Reply};
 
@@ -69,6 +69,15 @@ impl Cluster<'_> {
         self.on_disk(host, path.clone(), move |_, files| Ok(files.list(&path).is_ok()))
     }
 
+    /// Whether the path would be among the host's own files, but is not there.
+    pub(super) fn is_absent(&self, host: u32, path: PathBuf) -> io::Result<bool> {
+        self.on_disk(host, path.clone(), move |_, files| {
+            let nearest =
+                path.ancestors().find_map(|it| Some((it.file_name(), files.list(it.parent()?).ok()?)));
+            Ok(nearest.is_some_and(|(name, all)| name.is_some_and(|name| all.iter().all(|it| it.0 != name))))
+        })
+    }
+
     /// `None` if nothing is at the path.
     pub(super) fn read_items(&self, host: u32, path: PathBuf) -> Result<Option<Vec<Item>>, Refusal> {
         let items =
@@ -82,6 +91,41 @@ impl Cluster<'_> {
             io::Result::Ok(write(files, &top, &items).err().map(|error| error.to_string()))
         })?;
         failure.map_or(Ok(()), |why| Err(Refusal::Unsupported(why)))
+    }
+
+    pub(super) fn write_uploads(&self, place: usize) -> Result<(), Refusal> {
+        let entry = &self.docker.containers[place];
+        let mut uploads = entry.recipe.iter().flat_map(|it| &it.uploads);
+        uploads.try_for_each(|(top, items)| self.write_items(entry.host, top.clone(), Arc::clone(items)))
+    }
+
+    /// Gives a wiped container the files of its first start, which are part of its installation.
+    pub(crate) fn restore_uploads(&mut self, host: u32) -> anyhow::Result<()> {
+        let place = self.docker.present().find(|(_, it)| it.host == host).map(|(place, _)| place);
+        match place.filter(|&it| self.has_started(it)).map_or(Ok(()), |it| self.write_uploads(it)) {
+            Ok(()) => Ok(()),
+            Err(Refusal::Internal(error)) => Err(error),
+            Err(Refusal::Unsupported(why) | Refusal::Daemon(why) | Refusal::Client(_, why)) => {
+                self.abandon(super::cannot_carry_out("a wipe", &why))
+            }
+        }
+    }
+}
+
+impl Daemon {
+    /// Limits the files that all containers keep in memory, with those of a recipe that is not yet stored.
+    pub(super) fn check_uploads(&self, new: Option<&Recipe>) -> Result<(), Refusal> {
+        let recipes = self.present().flat_map(|(_, it)| &it.recipe).chain(new);
+        let size = |path: &Path, bytes: &[u8]| size_of::<Item>() + path.as_os_str().len() + bytes.len();
+        let sizes = recipes.flat_map(|it| &it.uploads).flat_map(|(top, items)| {
+            items.iter().map(move |(path, _, bytes)| size(path, bytes)).chain([size(top, &[])])
+        });
+        if sizes.sum::<usize>() > UPLOADS_MIB_MAX << 20 {
+            let why =
+                format!("the containers can start with up to {UPLOADS_MIB_MAX} MiB of binds and archives");
+            return Err(Refusal::Unsupported(why));
+        }
+        Ok(())
     }
 }
 
@@ -125,6 +169,7 @@ pub(super) const KIND: u32 = 0o170_000;
 pub(super) const FOLDER: u32 = 0o040_000;
 pub(super) const REGULAR: u32 = 0o100_000;
 pub(super) const BYTES_MAX: u64 = 64 << 20;
+const UPLOADS_MIB_MAX: usize = 256;
 /// So the limit also ends a loop of links to folders.
 const ITEM_BYTES: u64 = 4096;
 pub(super) const TOO_MUCH: &str = "it copies up to 64 MiB, and no links";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ovid_agent::sorted::SortedMap;
+use ovid_agent::text::printable;
 use ovid_images::container::{Container, Restart};
 use ovid_images::image::{self, Image};
 use ovid_shell::{self as shell, Command, quoted};
@@ -28,6 +29,9 @@ pub(super) fn find_source<'a>(blueprint: &'a Blueprint, name: &str) -> Result<Op
         return Ok(Some(Source::Reaper));
     }
     let (images, command) = (&blueprint.images, blueprint.containers.commands.get(&image::tagged(name)));
+    if command.is_none() && image::unambiguous(name).is_none() {
+        return Err(Refusal::Daemon(format!("Invalid reference format: {}", printable(name, ""))));
+    }
     let image = if command.is_some() && images.paths.is_none() { None } else { images.find(name)? };
     Ok(image.map(Source::Image).or(command.map(Source::Command)))
 }

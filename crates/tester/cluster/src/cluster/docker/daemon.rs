@@ -92,7 +92,7 @@ pub(super) struct Recipe {
     pub(super) disk: Option<u32>,
     /// The names of those that belong to no service.
     pub(super) volumes: Vec<String>,
-    /// The files that it gets at its first start, each with their folder.
+    /// The files that it gets at its first start and after a wipe, each with their folder.
     pub(super) uploads: Vec<(PathBuf, Arc<[Item]>)>,
 }
 
@@ -249,6 +249,7 @@ impl Cluster<'_> {
             // The next use of its server must not take the volumes.
             self.engine.call(host, move |engine| engine.discard(host, Discard::Private));
         }
+        self.docker.containers[place].recipe.iter_mut().for_each(|it| it.uploads = Vec::new());
         self.docker.containers[place].removal = Some(Removal { starts, exit_code });
     }
 

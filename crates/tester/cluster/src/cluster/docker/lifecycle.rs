@@ -192,8 +192,8 @@ impl Cluster<'_> {
                 &recipe.hostname,
                 recipe.container.as_ref(),
             )?;
-            for (folder, items) in recipe.uploads.into_iter().filter(|_| is_new) {
-                self.write_items(host, folder, items)?;
+            if is_new {
+                self.write_uploads(place)?;
             }
             let orders = self.orders(host);
             orders.command = Some(recipe.command);

@@ -34,6 +34,7 @@ impl Cluster<'_> {
                     .iter()
                     .any(|(top, all)| all.iter().any(|it| top.join(&it.0).starts_with(&path)));
             is_known.then(|| recipe.uploads.push((path, items.into()))).ok_or(absent)?;
+            self.docker.check_uploads(None)?;
         } else {
             let host = self.disk_of_container(place)?;
             self.is_folder(host, path.clone())?.then_some(()).ok_or(absent)?;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::super::request::Process;
 use crate::cluster::tasks::Context;
-use crate::cluster::{Cluster, FOREVER};
+use crate::cluster::{Cluster, FOREVER, News};
 
 #[derive(Default)]
 pub(crate) struct Clients {
@@ -23,6 +23,10 @@ struct Client {
     host: u32,
     received: Vec<u8>,
     has_finished: bool,
+    /// Whether some of its bytes have been dropped. Its input then never counts as complete.
+    has_overflowed: bool,
+    /// Whether a task waits until it has room for an answer.
+    is_behind: bool,
 }
 
 /// A command that a client has created in a container.
@@ -108,6 +112,14 @@ impl Context<'_> {
         }))
     }
 
+    /// Without this, answers would pile up for a client that sends requests and does not read.
+    pub(super) async fn await_room(&self, client: u64) {
+        while self.cluster().engine.call(client, move |engine| engine.has_unsent_answer(client)) {
+            self.cluster().clients.open.get_mut(&client).expect("only its task hangs up").is_behind = true;
+            self.wait(FOREVER, |cluster| !cluster.clients.open[&client].is_behind).await;
+        }
+    }
+
     /// What the client sends next, up to and with `end`.
     pub(super) async fn read_through(&self, client: u64, end: &[u8]) -> Option<Vec<u8>> {
         self.read(client, |bytes| Some(memchr::memmem::find(bytes, end)? + end.len())).await
@@ -149,14 +161,29 @@ impl Cluster<'_> {
         self.has_changed = true;
         match (event, self.clients.open.get_mut(&number)) {
             (ClientEvent::Connected(port), _) => {
-                self.clients.open.insert(number, Client { host, received: Vec::new(), has_finished: false });
+                let client = Client {
+                    host,
+                    received: Vec::new(),
+                    has_finished: false,
+                    has_overflowed: false,
+                    is_behind: false,
+                };
+                self.clients.open.insert(number, client);
                 self.clients.waiting.push_back((number, port));
             }
-            (ClientEvent::Sent(bytes), Some(client)) if client.received.len() <= BODY_BYTES_MAX => {
+            (ClientEvent::Sent(bytes), Some(client))
+                if !client.has_overflowed && client.received.len() <= BODY_BYTES_MAX =>
+            {
                 client.received.extend(bytes);
             }
-            (_, Some(client)) => client.has_finished = true,
-            (_, None) => {}
+            (ClientEvent::Sent(_), Some(client)) if !client.has_overflowed => {
+                client.has_overflowed = true;
+                self.is_abandoned = true;
+                self.tell(News::Abandoned(Some(super::super::cannot_carry_out("a request", TOO_MUCH_INPUT))));
+            }
+            (ClientEvent::Finished, Some(client)) if !client.has_overflowed => client.has_finished = true,
+            (ClientEvent::CaughtUp, Some(client)) => client.is_behind = false,
+            _ => {}
         }
     }
 
@@ -241,6 +268,7 @@ pub(super) const API_VERSION: &str = "1.41";
 const HEADERS_MAX: usize = 100;
 const BODY_BYTES_MAX: usize = 64 << 20;
 const TOO_LONG: &str = "its body must have a length of at most 64 MiB";
+const TOO_MUCH_INPUT: &str = "it takes up to 64 MiB of input at a time";
 const REASONS: [(u16, &str); 11] = [
     (101, "UPGRADED"),
     (200, "OK"),

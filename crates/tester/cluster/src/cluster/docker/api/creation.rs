@@ -127,6 +127,15 @@ impl Cluster<'_> {
         for mount in mounts {
             self.add_mount(host, (&mut recipe, &mut container), mount)?;
         }
+        let all = container.root.mounts.iter().cloned().chain(container.image_volumes());
+        let targets: Vec<_> = all.map(|it| it.path).collect();
+        for (top, items) in &mut recipe.uploads {
+            // A deeper mount hides this part of a bind, and writing it would change that mount.
+            let deeper: Vec<_> = targets.iter().filter_map(|it| it.strip_prefix(&*top).ok()).collect();
+            let is_hidden =
+                |path: &Path| deeper.iter().any(|it| !it.as_os_str().is_empty() && path.starts_with(it));
+            *items = items.iter().filter(|it| !is_hidden(&it.0)).cloned().collect();
+        }
         recipe.container = Some(Arc::new(container));
         self.docker.containers[place].recipe = Some(recipe);
         Ok(())
@@ -144,14 +153,14 @@ impl Cluster<'_> {
             None => {}
             Some(path) if path.starts_with('/') => {
                 let nominal = self.nodes[&host].machine.nominal(path.as_ref());
-                let mut items = match self.read_items(host, nominal)? {
+                let mut items = match self.read_items(host, nominal.clone())? {
                     Some(items) => items,
-                    None if Path::new(&path).exists() => {
+                    None if self.is_absent(host, nominal)? => Vec::new(),
+                    None => {
                         return Err(unsupported(format!(
                             "the bind {path} is not among the test's own files"
                         )));
                     }
-                    None => Vec::new(),
                 };
                 mount.owner = container.owner();
                 if let Some((_, mode, bytes)) =
@@ -163,6 +172,7 @@ impl Cluster<'_> {
                     let name = format!("/{}{}", self.docker.containers.len(), target.display());
                     (mount.source, mount.is_read_only) = (MountSource::Shared(Share::new(name, None)), false);
                     recipe.uploads.push((target, items.into()));
+                    self.docker.check_uploads(Some(recipe))?;
                 }
                 if !is_read_only && !self.seen.notes.iter().any(|it| it == COPIED_BIND) {
                     self.seen.notes.push(COPIED_BIND.to_owned());

@@ -6,6 +6,7 @@
 use super::Kernel;
 use crate::Seconds;
 use crate::shared::clock::SECOND_NS;
+use crate::shared::speed::MILLISECOND_NS;
 
 impl Kernel {
     pub(crate) fn watches_tests(&self) -> bool {
@@ -26,13 +27,17 @@ impl Kernel {
         }
         self.shared.speed.begin_test();
         self.tests_begun += 1;
-        let fraction_ns = match self.program.variation.seconds {
+        let end_ns = match self.program.variation.seconds {
             Seconds::Unaligned => return,
-            Seconds::Ending => SECOND_NS - LEAD_NS,
-            Seconds::Halfway => SECOND_NS / 2 - LEAD_NS,
+            Seconds::Ending => SECOND_NS,
+            Seconds::Halfway => SECOND_NS / 2,
         };
+        // A test may work for a while before it reads the calendar.
+        let random = &self.shared.speed.random;
+        let later_ns = if random.one_in(3) { random.spread(1..LATER_MS_MAX) * MILLISECOND_NS } else { 0 };
+        let fraction_ns = end_ns - LEAD_NS - later_ns;
         // Each step puts the calendar further ahead of the monotonic clocks, so later tests get ever fewer.
-        if self.shared.speed.random.below(self.tests_begun) < ALIGNED_TESTS {
+        if random.below(self.tests_begun) < ALIGNED_TESTS {
             let clock = &self.shared.clock;
             let now_ns = clock.epoch_ns.get().wrapping_add(clock.now()) % SECOND_NS;
             clock.epoch_ns.update(|it| it.saturating_add((SECOND_NS + fraction_ns - now_ns) % SECOND_NS));
@@ -51,6 +56,7 @@ fn announces_test(bytes: &[u8]) -> bool {
 pub(crate) const ANNOUNCEMENT_BYTES_MAX: usize = 256;
 /// Less than a millisecond, so that the next one to end also ends the second.
 const LEAD_NS: u64 = 900_000;
+const LATER_MS_MAX: u64 = 64;
 const ALIGNED_TESTS: u64 = 16;
 
 #[cfg(test)]

@@ -195,7 +195,7 @@ fn ctest_shows_which_test_has_made_a_refused_call() {
     reading.date(&(at(0)..=at(30)), time_of, &[Difference { kind, during: at(5)..=at(5), thread: None }]);
     assert_eq!(
         reading.tests.iter().map(|it| it.refusal.is_some()).collect::<Vec<_>>(),
-        [true, false, true, false]
+        [true, true, false, false]
     );
 }
 

@@ -350,9 +350,9 @@ impl<'a, 'b> Inquiry<'a, 'b> {
             let middle = passes.midpoint(fails);
             *(if self.fails(&at(middle))? { &mut fails } else { &mut passes }) = middle;
         }
-        // A schedule that only happens to occur at one speed does not at the next.
+        // A schedule that only happens to occur at one speed does not at the next ones.
         let is_excessive = fails > ORDINARY_SLOWNESS_MAX;
-        if !self.fails(&at(2 * fails))? || is_excessive && !self.fails(&at(3 * fails))? {
+        if !(self.fails(&at(2 * fails))? || self.fails(&at(4 * fails))?) {
             let what = format!("a particular timing, on {}", slower(fails));
             let need = self.conclude((Likelihood::Rare, 0), what, &at(fails), Some(at(passes)))?;
             return Ok(need.because("It does not fail on every slower machine."));

@@ -201,7 +201,7 @@ class FirstEvidence(WithPage):
         """The page, and the row and the second at which it opens."""
         self.put("server.py", f"{LISTEN}{server}\ntime.sleep(999)")
         page = self.page(f'{top}\n[servers]\nrun = "python3 server.py"\n{rest}', status, **options)
-        (place,) = page.find("failed: |retried: ")
+        (place,) = page.find("failed: |retried: |undecided: ")
         return page, place
 
     def check_first(self, pattern, opening):

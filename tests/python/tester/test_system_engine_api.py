@@ -3,7 +3,6 @@
 import functools
 import json
 import shutil
-import sys
 import textwrap
 from pathlib import Path
 
@@ -15,6 +14,8 @@ from tiers import release_only
 
 PROGRAMS = Path(__file__).resolve().parents[1] / "programs" / "containers"
 MODULES = CHECKOUT / "target" / "ci-node" / "node_modules"
+# It has the libraries.
+PYTHON = str(CHECKOUT / "target" / "ci-python" / "bin" / "python")
 # A client that starts much faster than an SDK.
 CLIENT = """
 import json, os, socket, subprocess, time
@@ -54,6 +55,10 @@ class WithSuite(WithImages):
 
 
 class Libraries(WithSuite):
+    def setUp(self):
+        super().setUp()
+        self.require(PYTHON)
+
     def repeats(self, program, name, expected):
         """A single seed runs twice, and reports a difference."""
         shutil.copy(PROGRAMS / name, self.folder)
@@ -63,7 +68,7 @@ class Libraries(WithSuite):
 
     def test_testcontainers_for_python_starts_redis_and_postgresql(self):
         save(self.folder / "images.tar", *servers())
-        self.repeats(sys.executable, "servers.py", "HISTER\n")
+        self.repeats(PYTHON, "servers.py", "HISTER\n")
 
     @release_only
     def test_testcontainers_for_node_starts_redis_and_postgresql(self):
@@ -72,15 +77,16 @@ class Libraries(WithSuite):
 
     def test_the_sdk_for_python_sees_a_daemon(self):
         save(self.folder / "images.tar", image())
-        self.repeats(sys.executable, "sdk_session.py", "done\n")
+        self.repeats(PYTHON, "sdk_session.py", "done\n")
 
     @release_only
     def test_the_example_finds_the_bug_in_its_retry(self):
         save(self.folder / "images.tar", server_images.redis())
         shutil.copytree(EXAMPLES / "testcontainers", self.folder, dirs_exist_ok=True)
-        words = ("--seeds", 3, "--jobs", 1, "--faults", "reset", "--", sys.executable, "-m", "pytest")
+        words = ("--seeds", 3, "--jobs", 1, "--faults", "reset", "--", PYTHON, "-m", "pytest")
         shown = self.report(*words, status=1)["shown"]
         self.assertRegex(shown["text"], r"(?s)test_each_order_takes_one_item.*reset")
+        self.assertRegex(shown["text"], r"^Cause: .*reset")
         self.check_replay(shown)
 
 
@@ -240,6 +246,7 @@ class Requests(WithSuite):
         words = ("--seeds", 3, "--jobs", 1, "--faults", "reset", "--", "python3", "-S", "suite.py")
         shown = self.report(*words, status=1)["shown"]
         self.assertRegex(shown["text"], r"(?s)got b'a a.*reset")
+        self.assertRegex(shown["text"], r"^Cause: .*reset")
         self.check_replay(shown)
 
 

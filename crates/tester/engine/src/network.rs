@@ -133,6 +133,8 @@ struct Host {
     /// How many of its next replies are lost.
     lost_replies: u32,
     misses: Vec<Miss>,
+    /// The addresses at which nothing listened when its programs last dialled them.
+    refused: SortedSet<SocketAddr>,
 }
 
 #[derive(Clone)]
@@ -217,6 +219,7 @@ impl Network {
             has_reached_peer: false,
             lost_replies: 0,
             misses: Vec::new(),
+            refused: SortedSet::new(),
         });
     }
 

@@ -259,6 +259,13 @@ impl Run {
         self.is_interrupted
     }
 
+    /// The first node whose answer to a setup request is overdue, and a sentence that says so.
+    pub(crate) fn overdue(&self, now: Time) -> Option<(u32, String)> {
+        let (node, timeout) = (self.nodes.overdue(now)?, self.setup_timeout().as_secs());
+        let request = self.nodes.pending_request(node);
+        Some((node, format!("n{node} did not answer {request} within {timeout} s")))
+    }
+
     fn request_phase(&self) -> Asking {
         if matches!(self.phase, Phase::Last { .. }) { Asking::Last } else { Asking::Usual }
     }
@@ -273,12 +280,8 @@ impl Run {
             }
         }
         self.time_out_requests(now);
-        if let Some(node) = self.nodes.overdue(now) {
-            let timeout = self.setup_timeout().as_secs();
-            self.fail(format!(
-                "n{node} did not answer {} within {timeout} s",
-                self.nodes.pending_request(node)
-            ));
+        if let Some((_, text)) = self.overdue(now) {
+            self.fail(text);
         }
         if matches!(self.phase, Phase::Loading { .. }) {
             while let Some(step) = self.nemesis.act(now, &self.nodes.present()) {

@@ -1,7 +1,12 @@
 //! Remembers which other hosts a program has needed in vain. That often explains why it has not started.
 
-use ovid_agent::time::Time;
+use std::net::SocketAddr;
 
+use ovid_agent::time::Time;
+use ovid_stepper::net::{SocketId, State};
+use serde_json::{Value, json};
+
+use super::socket::Owner;
 use super::{Network, dns};
 
 /// A program's latest attempt to reach something, which has failed.
@@ -17,6 +22,43 @@ impl Network {
     /// Those of a host's latest program, oldest first.
     pub fn misses(&self, host: u32) -> Vec<Miss> {
         self.hosts.get(&host).map(|it| it.misses.clone()).unwrap_or_default()
+    }
+
+    /// Where a host listens, what it has left unread, and which addresses have refused it.
+    pub(crate) fn describe_sockets(&self, host: u32) -> Value {
+        let (mut listening, mut unread) = (Vec::new(), Vec::new());
+        for socket in self.sockets.values().filter(|it| it.host == host && it.owner != Owner::Master) {
+            if socket.state == State::Listen {
+                listening.push(socket.local.to_string());
+            } else if !socket.received.is_empty() {
+                unread.push(json!({
+                    "port": socket.local.port(),
+                    "sender": socket.peer_host,
+                    "bytes": socket.received.len(),
+                    "is_accepted": socket.owner != Owner::Listener,
+                }));
+            }
+        }
+        let own = self.hosts.get(&host);
+        let refused: Vec<String> =
+            own.map(|it| it.refused.iter().map(SocketAddr::to_string).collect()).unwrap_or_default();
+        let has_reached_peer = own.is_some_and(|it| it.has_reached_peer);
+        json!({
+            "listening": listening,
+            "unread": unread,
+            "refused": refused,
+            "has_reached_peer": has_reached_peer,
+        })
+    }
+
+    pub(super) fn note_dial(&mut self, id: SocketId, address: SocketAddr, has_failed: bool) {
+        let (host, owner) = (self.sockets[&id].host, self.sockets[&id].owner);
+        let Some(dialler) = self.hosts.get_mut(&host).filter(|_| owner != Owner::Master) else { return };
+        if !has_failed {
+            dialler.refused.remove(&address);
+        } else if dialler.refused.len() < MISSES_MAX {
+            dialler.refused.insert(address);
+        }
     }
 
     pub(super) fn note_attempt(&mut self, (host, peer): (u32, u32), port: Option<u16>, has_failed: bool) {

@@ -306,6 +306,7 @@ impl Network {
             [ends, (peer_host, host)].map(|ends| self.links.get(&ends).and_then(|link| link.faults.cut));
         let listener = self.receiver(peer_host, Protocol::Tcp, local, destination);
         self.note_attempt(ends, Some(destination.port()), listener.is_none());
+        self.note_dial(id, destination, listener.is_none());
         let listener = match (cuts, listener) {
             _ if self.unpowered.contains(&peer_host) || self.are_apart(ends) => return,
             ([Some(Cut::Drop), _] | [None, Some(Cut::Drop)], _) => return,

@@ -69,6 +69,9 @@ pub(super) enum Request {
 
     /// The result says what each thread waits for.
     Waits { host: u32 },
+    /// The result has the addresses at which the host is `listening`, its `unread` data, the addresses that
+    /// have `refused` it, and whether it `has_reached_peer`.
+    Sockets { host: u32 },
     /// The result has the host's last failed system calls.
     FailedCalls { host: u32 },
     /// The result is null, or the `host`, `number`, `at_us` and `text` of the last hold.

@@ -286,6 +286,7 @@ fn inspect(engine: &mut Engine, request: &Request) -> Option<Value> {
         Request::Scan { host } => engine.network().has_open_ports(host).into(),
         Request::Traffic => json!(engine.network().traffic()),
         Request::Waits { host } => engine.stepper(host).map(|it| it.waits()).unwrap_or_default().into(),
+        Request::Sockets { host } => engine.network().describe_sockets(host),
         Request::FailedCalls { host } => engine.failed_calls(host).into(),
         Request::LastHold => engine.holds().pop().map_or(Value::Null, |(host, it)| {
             json!({"host": host, "number": it.number, "at_us": it.during_ns.start / 1000, "text": it.text})

@@ -51,6 +51,8 @@ struct Host<'a> {
 struct Node {
     /// The incomplete last lines of standard output and of standard error.
     partial: [Vec<u8>; 2],
+    /// Whether it has completed a line of standard output.
+    has_spoken: bool,
     /// How its first process has exited.
     exit: String,
     scanner: Scanner,
@@ -151,7 +153,7 @@ impl Host<'_> {
         let timeout = self.run.deadline().map(|deadline| deadline.max(self.now));
         if timeout.is_some_and(|timeout| timeout <= self.engine.now()) {
             self.now = self.now.max(self.engine.now());
-            self.apply(Entry::Timeout)?;
+            self.apply(self.silence().map_or(Entry::Timeout, Entry::Failed))?;
             // Time moves on even if the run asks for the same deadline again.
             self.now = self.now + Duration::from_nanos(1);
             return Ok(());
@@ -171,6 +173,18 @@ impl Host<'_> {
         Ok(())
     }
 
+    /// Describes an overdue node that has never completed a line. The run itself sees only whole lines.
+    fn silence(&self) -> Option<String> {
+        let (number, text) = self.run.overdue(self.now)?;
+        let unended = &self.nodes.get(&number).filter(|node| !node.has_spoken)?.partial[0];
+        let shown = String::from_utf8_lossy(&unended[..unended.len().min(UNENDED_BYTES_SHOWN)]);
+        Some(if shown.is_empty() {
+            format!("{text}, and wrote nothing to standard output")
+        } else {
+            format!("{text}, and its standard output lacks a newline after: {shown}")
+        })
+    }
+
     fn handle(&mut self, number: u32, event: Event) -> anyhow::Result<()> {
         let Some(node) = self.nodes.get_mut(&number) else { return Ok(()) };
         let mut entries = Vec::new();
@@ -187,6 +201,7 @@ impl Host<'_> {
                     else {
                         continue;
                     };
+                    node.has_spoken |= stream == Stream::Out;
                     entries.push(match stream {
                         Stream::Out => Entry::Line { node: number, line },
                         Stream::Error => Entry::Log { node: number, line },
@@ -274,3 +289,4 @@ impl Host<'_> {
 }
 
 const LINE_BYTES_MAX: usize = 64 << 20;
+const UNENDED_BYTES_SHOWN: usize = 200;

@@ -75,6 +75,6 @@ pub(super) fn run(args: HostArgs) -> anyhow::Result<ExitCode> {
 pub(super) fn run_engine(args: &EngineArgs) -> anyhow::Result<ExitCode> {
     let shelf = args.store.clone().zip(args.store_bytes).map(|(store, bytes)| Shelf::new(store, bytes));
     let replies = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    ovid_engine::remote::serve(shelf, io::stdin().lock(), replies).context("the engine has failed")?;
+    ovid_engine::remote::serve(shelf, io::stdin().lock(), replies).context("virtual time has failed")?;
     Ok(ExitCode::SUCCESS)
 }

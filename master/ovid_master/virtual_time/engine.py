@@ -146,12 +146,12 @@ class Engine:
             return DECODER.raw_decode(replies.readline().decode())[0]
         if self.lent:
             self.is_closed = True
-            raise Unsupported(None, "the engine has ended")
+            raise Unsupported(None, "ovid itself has exited")
         self._errors.seek(0)
         lines = self._errors.read().decode(errors="replace").splitlines()[-process.TAIL_LINES :]
         quoted = "".join(f"\n    | {line}" for line in lines)
         self.close()
-        raise Unsupported(None, f"the engine {'has failed' if quoted else 'was killed'}{quoted}")
+        raise Unsupported(None, f"ovid itself {'has failed' if quoted else 'was killed'}{quoted}")
 
     def _start(self) -> tuple[IO[bytes], IO[bytes]]:
         _stay_on_this_cpu([self.lent.pid] if self.lent else [])

@@ -171,7 +171,7 @@ class VirtualTime(Clock):
             if failure is not None:
                 raise failure
             if result is None:
-                raise self.engine.take_failure() or Unsupported(None, "the engine has ended")
+                raise self.engine.take_failure() or Unsupported(None, "ovid itself has exited")
             if result == "stopped":
                 on_stop, self.on_stop = self.on_stop, None
                 if on_stop is not None:

@@ -137,9 +137,9 @@ class Edits(Saving):
                 )
                 self.check_replay(report["shown"])
         with edited(self.folder, ("window.py", '"visit" if .*"transfer"', '"visit"')):
-            self.assertIn("a trigger has never fired", self.message("--attempts=4", status=2))
+            self.assertIn("a fault or hold never happened", self.message("--attempts=4", status=2))
         with edited(self.folder, bug.fix):
-            self.assertIn("each trigger has fired", self.message("--attempts=8", status=0))
+            self.assertIn("each fault or hold happened", self.message("--attempts=8", status=0))
             self.assertRegex(
                 self.ovid(ON, *replay, status=2), f"NOT THE SAME RUN.*--saved .*{self.file.name}"
             )
@@ -163,9 +163,11 @@ class Edits(Saving):
         self.put("src/counter.c", "\n" * 99 + source.replace("increment", "bump"))
         self.assertIn("still fails, in attempt", self.message(status=1))
         self.edit("src/counter.c", '"incq', '"lock incq')
-        self.assertIn("each trigger has fired", self.message(status=0))
+        self.assertIn("each fault or hold happened", self.message(status=0))
         self.edit("system.toml", "[test]", "longest-hold = 0\n[test]")
-        self.assertIn("never fired in 3 runs: the hold at counter.c", self.message("--attempts=2", status=2))
+        self.assertIn(
+            "never happened in 3 runs: the hold at counter.c", self.message("--attempts=2", status=2)
+        )
 
     @unittest.skipUnless(platform.machine() == "x86_64", "threads are held only on x86-64")
     def test_a_hold_near_a_line_that_never_runs_does_not_count(self):
@@ -175,7 +177,9 @@ class Edits(Saving):
         self.put(self.file, HOLD)
         for calls, enters, status in [(0, 1, 2), (1, 0, 2), (1, 1, 0)]:
             self.put("seats.c", SEATS.replace("CALLS", str(calls)).replace("ENTERS", str(enters)))
-            self.assertIn("never fired" if status else "each trigger has fired", self.message(status=status))
+            self.assertIn(
+                "never happened" if status else "each fault or hold happened", self.message(status=status)
+            )
         # The hold is now on the line before, which still runs.
         hold = 'place = "seats.c:8 in release"\nlines = ["void release(void) {", "if (enters)", "seats = 0;"]'
         self.put(self.file, HOLD.replace("1", "2", 1).replace("[hold]", f"[hold]\n{hold}\n[[hold.then]]"))

@@ -119,7 +119,7 @@ class Systems(Secrets):
         self.put("system.toml", LOGINS % "marlin")
         self.edit("server", "exit 3", ":")
         self.assertIn(
-            "each trigger has fired", self.ovid("--saved=ovid-regressions", "--attempts=4", status=0)
+            "each fault or hold happened", self.ovid("--saved=ovid-regressions", "--attempts=4", status=0)
         )
 
 

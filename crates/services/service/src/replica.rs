@@ -327,7 +327,7 @@ impl<S: StateMachine> Agent for Replica<S> {
     fn about(&self) -> Option<String> {
         if self.clock_behind_ms > CLOCK_BEHIND_MS_MAX {
             let seconds = self.clock_behind_ms / 1000;
-            return Some(format!("the agreed time is {seconds} s ahead of this server's clock"));
+            return Some(format!("this server's clock is {seconds} s behind the log's latest timestamp"));
         }
         let bytes = self.state.largest_bytes();
         (bytes > STATE_BYTES_MAX)

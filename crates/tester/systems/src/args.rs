@@ -110,8 +110,8 @@ pub struct SystemArgs {
     #[arg(long, value_name = "DAYS", conflicts_with_all = ["file", "command", "init", "merge"])]
     #[arg(help_heading = "Suites and Compose projects")]
     pub(crate) prune_images: Option<u16>,
-    /// The most runs with a fault in a chosen gap, for every three seeds of a search [default: as many as a
-    /// budget of work allows, or 0 for a Compose project without a test]
+    /// The most runs with a fault between two chosen calls, for every three seeds of a search [default: as
+    /// many as a budget of work allows, or 0 for a Compose project without a test]
     #[arg(long, value_name = "COUNT", help_heading = "The search")]
     pub(crate) crash_points: Option<usize>,
     /// The counted work to spend on shrinking a failure, in seconds of an ordinary core. Finding its cause
@@ -161,7 +161,7 @@ pub struct SystemArgs {
     #[arg(long, value_name = "POINT", requires = "holds", requires = "seed", conflicts_with = "seeds")]
     #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) hold_point: Option<ovid_engine::HoldPoint>,
-    /// Inject a fault in this gap of the seed, as fault 0. Can be repeated
+    /// Inject a fault between these two calls of the seed, as fault 0. Can be repeated
     #[arg(long, value_name = "POINT", requires = "seed", conflicts_with = "seeds")]
     #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) crash_point: Vec<CrashPoint>,

@@ -35,7 +35,7 @@ impl Scenario for ShardedScenario {
     }
 
     fn about(&self) -> &'static str {
-        "a chat that grows to three shards behind three fronts (0 to 2), and its users: the guarantees of messenger"
+        "a chat that grows to three shards behind three routing servers (0 to 2), and its users: the guarantees of messenger"
     }
 
     fn default_plan(&self) -> Plan {

@@ -40,7 +40,7 @@ impl Scenario for ShardedKvsScenario {
 
     fn about(&self) -> &'static str {
         "a key-value store that grows from one shard to four, with three replicas each (servers 0 to 11), \
-         two fronts that find the shard of a key (12 and 13), and clients"
+         two servers that find the shard of a key (12 and 13), and clients"
     }
 
     fn default_plan(&self) -> Plan {

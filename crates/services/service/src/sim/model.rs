@@ -90,7 +90,7 @@ impl<S: StateMachine> Model<S> {
     fn check_time(&mut self, execution: &Execution) -> Result<(), &'static str> {
         let Execution { key, command, now_ms, is_scheduled, .. } = execution;
         if self.times.insert(Arc::clone(key), *now_ms).is_some_and(|before| before > *now_ms) {
-            return Err("the agreed time has decreased");
+            return Err("the time of `cx.now_ms()` has decreased");
         }
         let scheduled = self.scheduled.entry(Arc::clone(key)).or_default();
         scheduled.sort_by_key(|(due_ms, _)| *due_ms);

@@ -151,13 +151,15 @@ fn assess(system: &System, failure: &Failure, found: &Found) -> Result<String, S
         (passed().filter(|&(_, has_held)| has_held).count(), format!("the hold at {}", hold.place))
     });
     let evidence = match faults.chain(hold).min() {
-        Some((0, what)) => return Err(format!("a trigger has never fired in {all}: {what}\n{OBSOLETE}")),
-        Some((count, _)) => format!("no failure in {all}; each trigger has fired in at least {count}"),
+        Some((0, what)) => {
+            return Err(format!("a fault or hold never happened in {all}: {what}\n{OBSOLETE}"));
+        }
+        Some((count, _)) => format!("no failure in {all}; each fault or hold happened in at least {count}"),
         None => format!("no failure in {all}; it has no fault or hold to aim"),
     };
     if !system.is_swept && !failure.case.crash_points.is_empty() {
         return Err(format!(
-            "no failure in {all}, but the sweep has found it, and a flag turns the sweep off"
+            "no failure in {all}, but it needs a fault between two chosen calls, which a flag turns off"
         ));
     }
     let Swept { runs: tries, passed, left } = found.sweep;

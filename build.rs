@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 /// The folders, with the file name endings to include. Scripts without an ending begin with `#!`.
 const FOLDERS: [(&str, &[&str]); 13] = [
-    ("grading", &[".py"]),
+    ("grading", &[".py", ".js", ".css"]),
     ("master", &[".py", "build", "process", "stopall"]),
     ("tests/chatroom", &[".input", ".output"]),
     ("labs", &[""]),

@@ -16,11 +16,12 @@ from ovid_master.system.debug_flags import DebugFlags
 class Call:
     """One command line. `files` and `runs` stay empty for the commands that grade nothing."""
 
-    def __init__(self, words: list[str]) -> None:
+    def __init__(self, words: list[str], progress: Progress | None = None) -> None:
+        self.words = words
         self.parser = command_line.make_parser()
         self.options = command_line.parse(self.parser, words)
         self.debug = DebugFlags.of(self.options)
-        self.progress = Progress()
+        self.progress = progress or Progress()
         self.started_at = time.time()
         self.replay = replay_file.read(self.options.replay) if self.options.replay else None
         self.runs: run_folder.RunFolder | None = None
@@ -42,7 +43,7 @@ class Call:
             self.runs = run_folder.RunFolder(runs) if runs else None
         except OSError as error:
             text = f"cannot keep the files of this run in {runs}: {error.strerror} (--runs)"
-            if self.options.runs or self.debug.given() or self.options.syscall_log or self.options.failed:
+            if self.options.runs or command_line.needs_runs(self.options):
                 raise UsageError(text) from error
             self.progress.note(text)
 

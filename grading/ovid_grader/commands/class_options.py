@@ -59,6 +59,7 @@ SINGLE = {
     **dict.fromkeys(debug_flags.NAMES, "it stops one test of one submission"),
     "fail_fast": "a grade needs all tests",
     "failed": "a grade needs all tests",
+    **dict.fromkeys(("watch", "pack"), "it is for a student's own folder"),
     "syscall_log": "it is for debugging one submission",
     "costs": "it measures one submission",
     "replay": "it repeats one test of one submission",

@@ -42,4 +42,5 @@ def check_tests(options: argparse.Namespace, lab: GradedLab, cases: list[Case]) 
 def may_prompt(options: argparse.Namespace, cases: list[Case]) -> bool:
     """Whether a `breakpoint()` gets the terminal."""
     is_chosen = bool(options.pattern or options.replay) and not any(case.is_hidden for case in cases)
-    return is_chosen and not options.report and all(map(console.is_in_foreground, (0, 2)))
+    is_attended = not (options.report or options.watch or options.pack)
+    return is_chosen and is_attended and all(map(console.is_in_foreground, (0, 2)))

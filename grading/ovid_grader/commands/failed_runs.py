@@ -62,6 +62,10 @@ class FailedRuns:
         failed = [case for case in cases if case.name in seeds]
         return {case.name: replace(case, seed=seeds[case.name]) if keeps_seeds else case for case in failed}
 
+    def names(self) -> set[str]:
+        """The tests that failed when they last ran."""
+        return {failure.test for failure in self._file.read()}
+
     def remember(self, results: list[Result]) -> None:
         """Saves the failures for a later `--failed`."""
         try:

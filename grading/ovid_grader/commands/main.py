@@ -8,10 +8,12 @@ from __future__ import annotations
 import argparse
 import contextlib
 import dataclasses
+import functools
 import os
 import sys
 import tempfile
 import traceback
+from collections.abc import Callable
 
 from ovid_grader.commands import debug_options, hidden_paths, lab_choice, machine_features
 from ovid_grader.commands import options as command_line
@@ -33,6 +35,8 @@ from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master.system import console, own_program
 from ovid_master.system.text import printable
 
+Run = Callable[[Call, lab_choice.Choice, Selection], SingleRun]
+
 
 def main() -> int:
     """The program."""
@@ -41,7 +45,7 @@ def main() -> int:
             # A terminal that cannot show a character must not end the grading.
             stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
     try:
-        return Grading(sys.argv[1:]).main()
+        return Grading(Call(sys.argv[1:])).main()
     except (UsageError, console.NoPort) as error:
         print(f"{PROGRAM}: {printable(str(error), keep=reports.LINES)}", file=sys.stderr)
         return USAGE
@@ -62,8 +66,8 @@ def main() -> int:
 class Grading:
     """One call of the grader."""
 
-    def __init__(self, words: list[str]) -> None:
-        self.call = Call(words)
+    def __init__(self, call: Call, run: Run = SingleRun) -> None:
+        self.call, self._run = call, run
         self.parser, self.options, self.progress = self.call.parser, self.call.options, self.call.progress
 
     def main(self) -> int:
@@ -107,6 +111,12 @@ class Grading:
                     raise UsageError(f"{option} {path}: no such file or folder")
         if options.export is not None:
             return self._grade_class(choice, Selection(cases))
+        if options.watch and self._run is SingleRun:
+            return self._watch()
+        if options.pack:
+            return self._pack(
+                choice, Selection([case for case in cases if not case.is_hidden], failed), tests
+            )
         status = self._grade_submission(choice, Selection(cases, failed), tests)
         if failed is None or not failed.postponed or status != ALL_CORRECT:
             return status
@@ -208,14 +218,39 @@ class Grading:
         return status
 
     def _grade_submission(self, choice: lab_choice.Choice, selection: Selection, tests: str) -> int:
-        call, lab = self.call, choice.lab
-        with given_submission.opened(
-            self.options.submission or lab.solution, given_submission.markers(lab)
-        ) as given:
-            lab_choice.check_unpacked(self.options, choice, given.folder)
-            for note in given.notes:
-                self.progress.note(note)
-            call.open_run_folder()
-            selection.plan_local_run(call, given.folder)
-            hidden = hidden_paths.find(call, choice, tests, given.folder)
-            return SingleRun(call, choice, selection).grade(given, hidden)
+        path = self.options.submission or choice.lab.solution
+        with given_submission.opened(path, given_submission.markers(choice.lab)) as given:
+            run, hidden = self._prepare(choice, selection, tests, given)
+            return run.grade(given, hidden)
+
+    def _prepare(
+        self, choice: lab_choice.Choice, selection: Selection, tests: str, given: given_submission.Given
+    ) -> tuple[SingleRun, list[str]]:
+        """The run of a submission, and the paths to hide from it."""
+        lab_choice.check_unpacked(self.options, choice, given.folder)
+        for note in given.notes:
+            self.progress.note(note)
+        self.call.open_run_folder()
+        selection.plan_local_run(self.call, given.folder)
+        return self._run(self.call, choice, selection), hidden_paths.find(
+            self.call, choice, tests, given.folder
+        )
+
+    def _watch(self) -> int:
+        """Each round chooses its tests anew, because a save may have changed them."""
+        from ovid_grader.commands.watch import Watch, WatchedRun
+
+        watch = Watch(self.call)
+        return watch.main(lambda call: Grading(call, functools.partial(WatchedRun, watch)).main())
+
+    def _pack(self, choice: lab_choice.Choice, selection: Selection, tests: str) -> int:
+        from ovid_grader.commands import pack
+
+        if not selection.cases:
+            raise UsageError("--pack runs only visible tests, and all of these are hidden")
+        with pack.packed(self.call, choice.lab) as upload:
+            run, hidden = self._prepare(choice, selection, tests, upload.given)
+            # The teacher's machine does not have the student's folder.
+            status = run.grade(upload.given, [*hidden, os.path.realpath(self.options.submission)])
+            upload.conclude(run.summary, sum(not case.is_hidden for case in choice.cases))
+        return status

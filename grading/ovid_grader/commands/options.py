@@ -14,6 +14,7 @@ from ovid_grader import GRADER
 from ovid_grader.commands import class_options, debug_options
 from ovid_grader.commands.class_settings import Settings
 from ovid_grader.intake import archives, uploads
+from ovid_grader.intake.outputs import UPLOAD
 from ovid_grader.judge import run_folder, search
 from ovid_grader.judge.failures import SHRINK_SECONDS
 from ovid_grader.judge.tester import LAB_PACE, READY_PACE
@@ -50,6 +51,8 @@ NOT_REPEATED = {
     *debug_flags.NAMES,
     "fail_fast",
     "failed",
+    "watch",
+    "pack",
     "explain_all",
     "listing",
 }
@@ -180,6 +183,16 @@ def make_parser() -> argparse.ArgumentParser:
         "--failed",
         action="store_true",
         help="run only the tests that failed when they last ran, with the same seeds; all tests if there are none",
+    )
+    parser.add_argument(
+        "--watch",
+        action="store_true",
+        help="grade again after each save, the last failure first, and show the results on one page",
+    )
+    parser.add_argument(
+        "--pack",
+        action="store_true",
+        help=f"write {UPLOAD} without results, builds and secrets, and run the visible tests on it",
     )
     how.add_argument(
         "--pace",
@@ -403,6 +416,7 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     if options.mutants and not options.check:
         raise UsageError("--mutants needs --check")
     _check_partial_run(options)
+    _check_working_folder(parser, options)
     if options.languages is not None and not options.autograder_zip:
         raise UsageError("--languages needs --autograder-zip")
     options.is_handout = False  # whether lab_choice.py took the tests from the current folder
@@ -456,6 +470,32 @@ def _check_partial_run(options: argparse.Namespace) -> None:
         raise UsageError("--failed works with neither --replay nor --list")
     if options.failed and options.runs == run_folder.NONE:
         raise UsageError("--failed needs the folder of the runs, which --runs none turns off")
+
+
+def _check_working_folder(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    """--watch and --pack each grade the folder in which a student works, and nothing else."""
+    if not (options.watch or options.pack):
+        return
+    flag = "--watch" if options.watch else "--pack"
+    rivals = {
+        "list",
+        "check",
+        "doctor",
+        "autograder_zip",
+        "replay",
+        "hash",
+        "repeat",
+        "failed",
+        *debug_flags.NAMES,
+    }
+    rivals |= {"pack", "report"} if options.watch else {"fail_fast"}
+    for action in parser._actions:
+        if action.dest in rivals & options.typed:
+            raise UsageError(f"{flag} cannot be used with {action.option_strings[0]}")
+    if options.watch and options.runs == run_folder.NONE:
+        raise UsageError("--watch needs the folder of the runs, which --runs none turns off")
+    if not os.path.isdir(options.submission or ("" if PROGRAM == SCRIPT else ".")):
+        raise UsageError(f"{flag} needs the folder in which you work, as in `{PROGRAM} DIR {flag}`")
 
 
 def check_virtual_time(options: argparse.Namespace) -> None:
@@ -518,14 +558,22 @@ def isolation_of(options: argparse.Namespace, uses_relay: bool, sandboxes: Sandb
 
 def runs_of(options: argparse.Namespace) -> str | None:
     """The folder of the local runs. Reports are for teachers and for hosted graders, which need none."""
-    is_local = (
-        debug_flags.DebugFlags.of(options).given()
-        or options.syscall_log
-        or options.failed
-        or (options.submission is not None and not options.report)
-    )
+    is_local = needs_runs(options) or (options.submission is not None and not options.report)
     runs: str = options.runs or (run_folder.DEFAULT if is_local else run_folder.NONE)
     return None if runs == run_folder.NONE else runs
+
+
+def needs_runs(options: argparse.Namespace) -> bool:
+    """Whether an option cannot do without the folder of the runs."""
+    is_debugged = bool(debug_flags.DebugFlags.of(options).given())
+    return is_debugged or options.syscall_log or options.failed or options.watch
+
+
+def written_paths(options: argparse.Namespace) -> set[str]:
+    """The real paths of the results."""
+    reports = [text.partition("=")[2] for text in options.report]
+    paths = [runs_of(options), options.failures, options.trace, *reports]
+    return {os.path.realpath(path) for path in paths if path}
 
 
 def seeds_of(options: argparse.Namespace) -> int:

@@ -10,6 +10,7 @@ from ovid_grader.commands.failed_runs import FailedRuns
 from ovid_grader.judge.findings import NO_RELAY, Finding
 from ovid_grader.judge.run import NOT_RUN, Result
 from ovid_grader.lab.cases import Case
+from ovid_grader.lab.lab_model import GENERATED
 from ovid_grader.report import stages
 from ovid_master.script import handout_file
 
@@ -41,6 +42,18 @@ class Selection:
             call.terminal.is_brief = not options.explain_all
             if options.fail_fast:
                 self.cases = stages.simplest_first(self.cases)
+
+    def put_failures_first(self, last: str) -> None:
+        """The order of `--watch`: the failure `last`, the other failures, the other tests, and then the search."""
+        failed = self._failed.names() if self._failed else set()
+        self.cases = sorted(
+            stages.simplest_first(self.cases),
+            key=lambda case: (
+                case.name != last or last not in failed,
+                case.name.startswith(GENERATED),
+                case.name not in failed,
+            ),
+        )
 
     def leave_out(self, names: list[str]) -> None:
         """Applies `--no-relay` to the tests that inject faults."""

@@ -33,6 +33,8 @@ from ovid_master.run.trials import PTRACE
 from ovid_master.system import console, groups
 from ovid_master.system.costs import Costs
 
+ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
 
 class Interrupted(BaseException):
     """A signal asks the grader to end."""
@@ -52,17 +54,15 @@ class SingleRun:
         self.results: dict[str, Result] = {}
         self.costs = Costs() if self.options.costs else None
         self.explains_early = True  # whether a report may say what was expected while tests still run
+        self.sandboxes = Sandboxes()
+        problem = self.options.autolab_problem or self.lab.name()
+        self.summary = reports.Summary([], 0.0, call.started_at, problem=problem)
 
     def grade(self, given: given_submission.Given, hidden: list[str]) -> int:
         """Build and run, with the reports written on every way out."""
-        options, traits = self.options, self.lab.traits
-        sandboxes = Sandboxes()
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, self._interrupt)
+        options, summary = self.options, self.summary
+        self._handle_signals(is_ending=False)
         record = groups.record("grader", os.getpid(), " ".join(sys.argv))
-        summary = reports.Summary(
-            [], 0.0, self.call.started_at, problem=options.autolab_problem or self.lab.name()
-        )
         summary.skipped_by = " and ".join(
             ["--failed"] * bool(self.selection.skipped) + ["--fail-fast"] * options.fail_fast
         )
@@ -71,7 +71,7 @@ class SingleRun:
         submission = None
         status = SOME_WRONG
         try:
-            separation = command_line.isolation_of(options, traits.uses_relay, sandboxes)
+            separation = self._isolation()
             machine_features.describe(self.call, separation, hidden, self.choice.has_public_tests)
             for finding in machine_features.missing(self.call, self.lab, self.selection, separation):
                 summary.findings.append(finding)
@@ -84,7 +84,7 @@ class SingleRun:
             if is_virtual and not options.has_jobs:
                 slots = container.jobs(container.cpus(), container.memory_max(), per_cpu=1)
             slots = slots if separation.side_by_side() else 1
-            submission = self._submission(given, separation, sandboxes, hidden, slots)
+            submission = self._submission(given, separation, hidden, slots)
             if is_virtual or not command_line.needs_virtual_time(options):
                 status = self._build_and_run(submission, given.problem, summary, slots)
         except Interrupted as interrupted:
@@ -92,18 +92,28 @@ class SingleRun:
             text = f"grading was interrupted by {signal.Signals(interrupted.number).name}"
             summary.findings.append(Finding(INTERRUPTED, text, Blame.ENVIRONMENT))
         finally:
-            # Ignore further signals, so that they cannot interrupt the cleanup and lose the results.
-            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                signal.signal(number, signal.SIG_IGN)
-            sandboxes.stop()
-            self.progress.end()
-            if submission is not None:
-                submission.close()
+            self._clean_up(submission)
             groups.forget(record)
-        return self._finish(summary, status)
+        return self._finish(status)
 
-    def _finish(self, summary: reports.Summary, status: int) -> int:
+    def _handle_signals(self, is_ending: bool) -> None:
+        """At the end they are ignored, so that they cannot interrupt the cleanup and lose the results."""
+        for number in ENDING_SIGNALS:
+            signal.signal(number, signal.SIG_IGN if is_ending else self._interrupt)
+
+    def _isolation(self) -> isolation.Isolation:
+        return command_line.isolation_of(self.options, self.lab.traits.uses_relay, self.sandboxes)
+
+    def _clean_up(self, submission: Submission | None) -> None:
+        self._handle_signals(is_ending=True)
+        self.sandboxes.stop()
+        self.progress.end()
+        if submission is not None:
+            submission.close()
+
+    def _finish(self, status: int) -> int:
         """Prints the results and writes the reports. Returns the exit status, which some reports change."""
+        summary = self.summary
         summary.results = [
             self.results.get(case.name, Result(case, NOT_RUN)) for case in self.selection.cases
         ]
@@ -130,16 +140,15 @@ class SingleRun:
         self,
         given: given_submission.Given,
         separation: isolation.Isolation,
-        sandboxes: Sandboxes,
         hidden: list[str],
         slots: int,
     ) -> Submission:
         options, traits, folder, patch = self.options, self.lab.traits, given.folder, given.patch
-        is_virtual = not separation.why_no_virtual_time
+        is_virtual, runs = not separation.why_no_virtual_time, self.call.runs
         return Submission(
             folder,
             separation,
-            sandboxes,
+            self.sandboxes,
             command_line.limits_of(options),
             hidden,
             slots,
@@ -152,7 +161,7 @@ class SingleRun:
                 *map(os.path.realpath, options.show),
                 *self.lab.shown_to(patch or folder),
             ],
-            cache=BuildCache.of(folder, self.call.runs.parent) if self.call.runs else None,
+            cache=BuildCache.of(folder, runs.parent) if runs and not given.is_copy else None,
             sources=self.lab.sources,
             supplied=self.lab.supplied(),
             dropped=self.lab.dropped(),
@@ -229,10 +238,13 @@ class SingleRun:
             self.results[case.name] = debugging.run(case, Visit(self.debug, person), self.progress.end)
         return SOME_WRONG
 
-    def _run(self, tester: Tester, summary: reports.Summary) -> int:
+    def _runner(self, tester: Tester) -> Runner:
         # The failure that a brief output explains must be the first one, which gets a cause.
         is_brief = self.call.terminal.is_brief
-        runner = Runner(tester, order=stages.simplest_first(self.selection.due()) if is_brief else [])
+        return Runner(tester, order=stages.simplest_first(self.selection.due()) if is_brief else [])
+
+    def _run(self, tester: Tester, summary: reports.Summary) -> int:
+        runner = self._runner(tester)
         try:
             runner.grade_all(self.selection.due(), lambda *values: self._on_result(runner, summary, *values))
         finally:

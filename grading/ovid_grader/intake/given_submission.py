@@ -27,6 +27,7 @@ class Given:
     notes: list[str] = field(default_factory=list)
     problem: str | None = None
     patch: str | None = None  # from which the folder was made
+    is_copy: bool = False  # whether the folder is temporary
 
 
 @contextlib.contextmanager
@@ -36,7 +37,7 @@ def opened(path: str, programs: list[str]) -> Iterator[Given]:
         with contextlib.closing(WorkFolder()) as work:
             copy = Path(work.path, "patched", Path(patch).stem)
             patches.read(patch).write(copy)
-            yield Given(str(copy), patch=patch)
+            yield Given(str(copy), patch=patch, is_copy=True)
         return
     folder = None if os.path.isfile(path) else find_submission(path)
     names = [*scripts.SCRIPTS, *uploads.signs(programs)]
@@ -79,7 +80,7 @@ def _prepared(path: str, attempt: Attempt, programs: list[str], entries: list[st
         raise UsageError(
             f"{path} holds {prepared.copies} submissions; name one, or grade them all with --class"
         )
-    return Given(prepared.folder, prepared.notes)
+    return Given(prepared.folder, prepared.notes, is_copy=True)
 
 
 def markers(lab: GradedLab) -> list[str]:

@@ -6,6 +6,8 @@ import os
 import re
 from collections.abc import Sequence
 
+# What `--pack` writes. In an export, a file of this name is the submission itself.
+UPLOAD = "upload.zip"
 # A student's own package may be named `store` too, so only the results in that folder count.
 _IN_STORE = (
     r"[^/]+/\d{8}T\d{6}[^/]*|\.running-\d+|\.gitignore|stopped/[^/]*\.(core|exe|txt|gitignore)"

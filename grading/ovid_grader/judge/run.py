@@ -112,6 +112,8 @@ class Runner:
     order: list[Case] = field(
         default_factory=list
     )  # in which the tests begin, if not as `grade_all` gets them
+    # Gets a wrong result before the experiments that explain it, in the thread of its test.
+    on_wrong: Callable[[Result], None] = lambda result: None
     _has_cause: set[bool] = field(default_factory=set)  # whether a written and a generated test have got one
 
     def __post_init__(self) -> None:
@@ -321,6 +323,7 @@ class Runner:
 
     def _explained(self, result: Result, case: Case, first: Attempt, shown: Attempt) -> Result:
         """Adds the help with debugging to a wrong result. `case` has the script that failed."""
+        self.on_wrong(result)
         traces, kept = self.settings.traces, Kept([])
         run_hash = result.checks.hash
         if not case.is_hidden and not case.path and first.heard:

@@ -28,10 +28,7 @@ class RunFolder:
     """One run in the folder of all runs. Creating it deletes the oldest ones, or raises OSError."""
 
     def __init__(self, parent: str) -> None:
-        self.parent = parent
-        with contextlib.suppress(FileExistsError):
-            os.makedirs(parent)
-            Path(parent, ".gitignore").write_text("*\n")
+        self.parent = create_parent(parent)
         _prune(parent)
         self.path = tempfile.mkdtemp(prefix=time.strftime("%Y-%m-%d_%H%M%S_"), dir=parent)
         self._shown = os.path.join(parent, LATEST)
@@ -70,6 +67,14 @@ class RunFolder:
     def shown(self, test: str = "") -> str:
         """The path of a test's folder, for people."""
         return printable(os.path.join(self._shown, test).rstrip("/"))
+
+
+def create_parent(parent: str) -> str:
+    """Creates the folder of all runs unless it exists, and returns it."""
+    with contextlib.suppress(FileExistsError):
+        os.makedirs(parent)
+        Path(parent, ".gitignore").write_text("*\n")
+    return parent
 
 
 def _take(files: str, folder: Path, test: str, command: str) -> None:

@@ -83,11 +83,11 @@ def table(headings: list[str], rows: Iterable[list[str]], numbers: tuple[int, ..
     )
 
 
-def page(title: str, body: Iterable[str], script: str = "") -> str:
+def page(title: str, body: Iterable[str], script: str = "", policy: str = POLICY) -> str:
     """A whole document. `script` must not contain any user's text."""
     return (
         '<!doctype html>\n<html lang="en">\n<meta charset="utf-8">\n'
-        f'<meta http-equiv="Content-Security-Policy" content="{POLICY}">\n'
+        f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
         f"{tag('title', title)}\n<style>{STYLE}</style>\n{tag('body', *body, tag('script', Html(script)))}\n</html>\n"
     )

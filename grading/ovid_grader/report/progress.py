@@ -33,10 +33,18 @@ class Progress:
         self._spoke_at = self.started_at
         self._text = ""
         self._shown = False
+        self._noted: set[str] = set()  # by this one and those before it
+        self._known: frozenset[str] = frozenset()  # by those before it
         # One thread draws while another one waits for a build, or prints a verdict.
         self._lock = threading.RLock()
         self._ended = threading.Event()
         self._ticker: threading.Thread | None = None
+
+    def successor(self) -> Progress:
+        """For the same work once more. It leaves out the remarks that have been made."""
+        successor = Progress(self._silence_seconds)
+        successor._noted, successor._known = self._noted, frozenset(self._noted)
+        return successor
 
     def show(self, text: str) -> None:
         """What goes on from now on; the seconds beside it count on by themselves."""
@@ -98,7 +106,10 @@ class Progress:
 
     def note(self, text: str) -> None:
         """A remark about the grading itself, on standard error."""
+        if text in self._known:
+            return
         with self._lock:
+            self._noted.add(text)
             self.wipe()
             print(printable(text, keep="\n"), file=sys.stderr, flush=True)
             self._spoke_at = time.monotonic()

@@ -151,6 +151,14 @@ class Summary:
         """How many tests have this verdict."""
         return sum(result.verdict == word for result in self.results)
 
+    def totals(self) -> str:
+        """The last line of a grade."""
+        shown = self.without_blanks()
+        parts = [f"{shown.count(CORRECT)} of {len(shown.results)} correct"]
+        parts += [f"{shown.count(word)} {word}" for word in (WRONG, NOT_RUN) if shown.count(word)]
+        points = f"{number(shown.score)} of {number(shown.points)} points"
+        return f"{', '.join(parts)}; {points} ({self.seconds:.1f} s)"
+
     def output_of(self, result: Result) -> str:
         """What a report says under a test."""
         if result.verdict == NOT_RUN:

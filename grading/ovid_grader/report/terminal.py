@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from ovid_grader.judge import replay_file
 from ovid_grader.judge.findings import SILENCE, Finding
-from ovid_grader.judge.run import CORRECT, NOT_RUN, WRONG, Result
+from ovid_grader.judge.run import NOT_RUN, WRONG, Result
 from ovid_grader.judge.run_folder import RunFolder
 from ovid_grader.lab.cases import Case
 from ovid_grader.report import hidden_tests, reports, stages
@@ -101,11 +101,7 @@ class Terminal:
         self._print_overview(summary.results)
         if summary.message:
             self.progress.say(summary.message)
-        summary = summary.without_blanks()
-        parts = [f"{summary.count(CORRECT)} of {len(summary.results)} correct"]
-        parts += [f"{summary.count(word)} {word}" for word in (WRONG, NOT_RUN) if summary.count(word)]
-        score, points = reports.number(summary.score), reports.number(summary.points)
-        self.progress.say(f"{', '.join(parts)}; {score} of {points} points ({summary.seconds:.1f} s)")
+        self.progress.say(summary.totals())
 
     def _print_table(self, summary: reports.Summary) -> None:
         rows = hidden_tests.redact_all(summary.results) if self.aliases else summary.results

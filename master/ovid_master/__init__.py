@@ -12,6 +12,6 @@ the run, and ovid converts it. All of them take the time from `clock`, which `vi
 import os
 
 # As in Cargo.toml.
-VERSION = "0.6.0"
+VERSION = "0.7.0"
 # The folder with `master`, `grading` and `labs`.
 CHECKOUT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__))))

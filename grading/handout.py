@@ -17,7 +17,7 @@ from pathlib import Path
 # With -I or -P, Python does not put this folder on the path.
 sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
 
-from ovid_grader.commands import handout_contents, handout_version, lab_choice
+from ovid_grader.commands import dev_container, handout_contents, handout_version, lab_choice
 from ovid_grader.commands.handout_contents import Contents
 from ovid_grader.commands.lab_choice import CHATROOM
 from ovid_grader.lab import system_lab
@@ -74,19 +74,33 @@ def init(folder: Path, name: str | None, language: str | None, is_whole: bool) -
         raise UsageError(f"--lab {name}: there is no such lab or folder; `ovid lab list` lists the labs")
     lab = lab_choice.find_lab(name, lister=system_lab.no_listing if is_whole else _list_tests)
     contents = handout_contents.whole(lab, language) if is_whole else handout_contents.handout(lab, language)
-    for each in sorted(contents.optional):
-        if os.path.lexists(folder / each):
-            del contents.files[each]
-            contents.warnings.append(f"kept {folder / each}, so the settings for debugging are incomplete")
+    _keep_own_settings(folder, contents)
+    has_container = any(map(dev_container.is_part, contents.optional))
+    if has_container:
+        wheels = dev_container.wheels_in(Path())
+        contents.files |= {name: data for name, data in wheels.items() if not os.path.lexists(folder / name)}
     write(folder, contents)
+    contents.notes += [dev_container.status(folder)] if has_container else []
     for warning in contents.warnings:
         print(printable(f"warning: {warning}"), file=sys.stderr)
     return lines + (_next_for_teacher(folder) if is_whole else _next_for_student(folder, lab, contents))
 
 
+def _keep_own_settings(folder: Path, contents: Contents) -> None:
+    """Drops the optional files that the folder has already. A container's files only work together."""
+    kept = [each for each in sorted(contents.optional) if os.path.lexists(folder / each)]
+    has_container = any(map(dev_container.is_part, kept)) or (folder / dev_container.LOOSE_FILE).exists()
+    contents.warnings += [f"kept {folder / each} in place of the handout's settings" for each in kept]
+    for each in sorted(contents.optional):
+        if each in kept or (has_container and dev_container.is_part(each)):
+            del contents.files[each]
+            contents.optional.remove(each)
+
+
 def refresh(folder: Path, name: str | None) -> list[str]:
     """Brings the lab's files in a handout up to date. A file that is replaced moves to a backup folder."""
-    contents = handout_contents.handout(_lab_of(folder, name), None, has_starter=False)
+    earlier = _handout_in(folder)
+    contents = handout_contents.handout(_lab_of(earlier, name), None, earlier)
     backups = (folder / f"{BACKUP}-{number}" for number in itertools.count(1))
     backup = next(path for path in backups if not os.path.lexists(path))
     lines = []
@@ -125,8 +139,8 @@ def _list_tests(lab: system_lab.SystemLab) -> Listing | None:
     return lab_listing.find(lab, options.make_parser().parse_args([]), Progress())
 
 
-def _lab_of(folder: Path, name: str | None) -> GradedLab:
-    """The lab of a handout. A teacher's own lab has to be named."""
+def _handout_in(folder: Path) -> handout_file.Handout:
+    """The handout in a folder, if this version can refresh it."""
     handout = handout_file.find(folder)
     if (
         handout is None
@@ -138,13 +152,18 @@ def _lab_of(folder: Path, name: str | None) -> GradedLab:
         raise UsageError(f"{folder} is not a handout; without --refresh, this command writes a new one")
     if handout_version.is_later(handout):
         raise UsageError(str(handout_version.advice(handout)))
+    return handout
+
+
+def _lab_of(handout: handout_file.Handout, name: str | None) -> GradedLab:
+    """The lab of a handout. A teacher's own lab has to be named."""
     if handout.is_own and name is None:
         raise UsageError(
             f"{handout.lab} is your teacher's own lab: ask for a new handout. Teachers add --lab DIR"
         )
     lab = lab_choice.find_lab(name, lister=_list_tests) if name else lab_choice.included_lab(handout)
     if lab.name() != handout.lab:
-        raise UsageError(f"{folder} is a handout of {handout.lab}, not of {lab.name()}")
+        raise UsageError(f"{handout.folder} is a handout of {handout.lab}, not of {lab.name()}")
     return lab
 
 

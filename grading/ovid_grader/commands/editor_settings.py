@@ -55,14 +55,19 @@ def files(language: str, test: str, server: str) -> dict[str, bytes]:
     }
 
 
+def extensions(language: str) -> list[str]:
+    """The extensions that debug a language."""
+    return [_DEBUGGERS[language][0]] if language in _DEBUGGERS else []
+
+
 def _tasks(test: str, server: str, flags: str) -> dict[str, object]:
-    grade = {
-        "label": "ovid: grade up to the first failure",
-        "type": "shell",
-        "command": "ovid grade --fail-fast",
+    watch = {
+        **_task("ovid: watch", "ovid grade --watch"),
         "group": {"kind": "test", "isDefault": True},
-        "problemMatcher": [],
+        "isBackground": True,
     }
+    grade = {**_task("ovid: grade up to the first failure", "ovid grade --fail-fast"), "group": "test"}
+    pack = _task("ovid: pack the upload", "ovid grade --pack")
     wait = {
         "label": WAITING_TASK,
         "type": "shell",
@@ -88,4 +93,8 @@ def _tasks(test: str, server: str, flags: str) -> dict[str, object]:
         {"id": name, "type": "promptString", "description": text, "default": default}
         for name, text, default in prompts
     ]
-    return {"version": "2.0.0", "tasks": [grade, wait], "inputs": inputs}
+    return {"version": "2.0.0", "tasks": [watch, grade, pack, wait], "inputs": inputs}
+
+
+def _task(label: str, command: str) -> dict[str, object]:
+    return {"label": label, "type": "shell", "command": command, "problemMatcher": []}

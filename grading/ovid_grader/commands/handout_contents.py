@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatch
 from pathlib import Path
 
-from ovid_grader.commands import editor_settings, handout_secrets, starters
+from ovid_grader.commands import course_runtime, dev_container, editor_settings, handout_secrets, starters
 from ovid_grader.commands.lab_choice import is_included, public_name, require_solution
 from ovid_grader.lab import lab_model, maelstrom_lab
 from ovid_grader.lab.cases import ENDINGS, Case, UsageError, find_cases, points_file
@@ -75,9 +75,10 @@ def whole(lab: GradedLab, language: str | None) -> Contents:
     return contents
 
 
-def handout(lab: GradedLab, language: str | None, has_starter: bool = True) -> Contents:
-    """What students get."""
-    contents = Contents(language=_choose_language(lab, language) if has_starter else None)
+def handout(lab: GradedLab, language: str | None, earlier: handout_file.Handout | None = None) -> Contents:
+    """What students get. The update of an `earlier` handout has no starter, and keeps the course's runtimes."""
+    contents = Contents(language=None if earlier else _choose_language(lab, language))
+    runtimes = earlier.runtimes if earlier else _versions(contents.language)
     cases = lab.cases(None, lab_model.SEEDS)
     # ovid for students lacks an included lab in which a teacher has hidden tests; see build.rs.
     is_withheld = (
@@ -93,7 +94,7 @@ def handout(lab: GradedLab, language: str | None, has_starter: bool = True) -> C
             note.removeprefix("warning: ") for note in lab.notes if note.startswith("warning: ")
         ]
     is_own = not is_included(lab) or is_withheld
-    contents.add(handout_file.FILE, handout_file.contents(lab.name(), is_own))
+    contents.add(handout_file.FILE, handout_file.contents(lab.name(), is_own, runtimes))
     if isinstance(lab, ScriptLab):
         _add_tests(contents, lab, cases, is_own)
     elif isinstance(lab, SystemLab):
@@ -113,6 +114,7 @@ def handout(lab: GradedLab, language: str | None, has_starter: bool = True) -> C
     contents.notes += public.notes
     _add_lab_files(contents, public.files, is_own)
     _add_editor_settings(contents, lab, cases)
+    _add_container(contents, lab, runtimes)
     _add_assignment(contents, lab)
     handout_secrets.check_copies(public, contents.files)
     for case in cases:
@@ -134,6 +136,27 @@ def _add_editor_settings(contents: Contents, lab: GradedLab, cases: list[Case]) 
         settings = editor_settings.files(contents.language, test, server)
         contents.files.update(settings)
         contents.optional.update(settings)
+
+
+def _versions(language: str | None) -> dict[str, str]:
+    version = language and course_runtime.version(language)
+    return {language: version} if language and version else {}
+
+
+def _add_container(contents: Contents, lab: GradedLab, runtimes: dict[str, str]) -> None:
+    """A teacher's starter may bring its own instead."""
+    if contents.language is None:
+        return
+    files = {name: data for name, data in dev_container.ATTRIBUTES.items() if name not in contents.files}
+    if not any(map(dev_container.is_part, contents.files)):
+        files |= dev_container.files(lab.name(), contents.language, _versions("python") | runtimes)
+    contents.files.update(files)
+    contents.optional.update(files)
+    if contents.language in course_runtime.RUNTIMES and not runtimes:
+        runtime = course_runtime.RUNTIMES[contents.language]
+        contents.notes.append(
+            f"{runtime.program} does not run here, so the handout fixes no version of {runtime.title}."
+        )
 
 
 def _add_lab_files(contents: Contents, files: Files, is_own: bool) -> None:
@@ -192,7 +215,8 @@ def _hides_generated_tests(lab: ScriptLab) -> bool:
 def _warn_of_mentions(contents: Contents, test: str) -> None:
     """The teacher's own text cannot be removed automatically."""
     mention = re.compile(rb"(?<![\w-])" + re.escape(test.rpartition("/")[2].encode()) + rb"(?![\w-])")
-    names = [name for name, data in sorted(contents.files.items()) if mention.search(data)]
+    written = sorted(contents.files.keys() - contents.optional)
+    names = [name for name in written if mention.search(contents.files[name])]
     if names:
         contents.warnings.append(f"the name of the hidden test {test} occurs in {', '.join(names[:5])}")
 

@@ -49,6 +49,7 @@ class Choice:
     # Whether the lab's model comes from a handout, and so is not loaded; see confined_model.py.
     is_confined: bool = False
     own_name: str = ""  # as the handout gives it, if the lab's folder has another name
+    runtimes: dict[str, str] = field(default_factory=dict)  # the course's, if a handout has selected the lab
 
     def name(self) -> str:
         """The lab's name."""
@@ -188,6 +189,7 @@ def _from_handout(options: argparse.Namespace) -> Choice:
     if handout is None:
         return _named(options)
     choice = _of_handout(options, handout, is_in_submission, there is not None, is_old)
+    choice.runtimes = handout.runtimes
     # A folder of tests alone may be a teacher's.
     if (handout.folder / handout_file.ASSIGNMENT).is_file() and (advice := handout_version.advice(handout)):
         choice.notes.append(advice)

@@ -11,7 +11,14 @@ import sys
 import time
 from collections.abc import Callable
 
-from ovid_grader.commands import debug_options, hidden_paths, lab_choice, machine_features, tester_settings
+from ovid_grader.commands import (
+    course_runtime,
+    debug_options,
+    hidden_paths,
+    lab_choice,
+    machine_features,
+    tester_settings,
+)
 from ovid_grader.commands import options as command_line
 from ovid_grader.commands.call import Call
 from ovid_grader.commands.selection import Selection
@@ -68,6 +75,7 @@ class SingleRun:
         )
         if self.choice.caveat:
             summary.findings.append(Finding(SELF_CHECK, self.choice.caveat))
+        summary.findings += course_runtime.compare(self.choice.runtimes)
         submission = None
         status = SOME_WRONG
         try:

@@ -1,4 +1,7 @@
-"""Recognises what ovid's commands have written into a student's folder. It is no part of the submission."""
+"""Recognises what ovid's commands have written into a student's folder. It is no part of the submission.
+
+Neither are the development container and ovid's wheel, whose megabytes would otherwise be copied for each test.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,8 @@ _IN_STORE = (
     r"|latest(\Z|/(node-logs|nodes|logs|[^/]+\.(edn|html|jsonl?|log|svg|txt)))"
 )
 _OUTPUT = re.compile(
-    rf"(\A|/)(ovid-runs|ovid-failures|ovid-regressions|\.ovid-store|store/({_IN_STORE}))(/|\Z)"
+    rf"(\A|/)(ovid-runs|ovid-failures|ovid-regressions|\.ovid-store|store/({_IN_STORE})"
+    r"|\.devcontainer|ovid_toolkit[^/]*\.whl)(/|\Z)"
 )
 
 

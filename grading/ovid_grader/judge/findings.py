@@ -28,6 +28,7 @@ STANDARD_OUTPUT, BREAKPOINT, ROUNDS, CAUSE = "stdout", "breakpoint", "rounds", "
 REAL_TIME, UNSEARCHED, ENDED_EARLY = "real_time", "unsearched", "ended_early"
 # Caveats about a whole run.
 SELF_CHECK, NO_RELAY, NO_VIRTUAL_TIME = "self_check", "no_relay", "no_virtual_time"
+OTHER_RUNTIME = "other_runtime"  # than the one that the handout records
 
 
 class Blame(Enum):

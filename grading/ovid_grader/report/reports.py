@@ -27,6 +27,7 @@ from ovid_grader.judge.findings import (
     INTERRUPTED,
     NO_RELAY,
     NO_VIRTUAL_TIME,
+    OTHER_RUNTIME,
     SELF_CHECK,
     Blame,
     Finding,
@@ -46,7 +47,7 @@ LINES = "\n\t"
 NEED_STATUS_ZERO = {"autolab", "classroom50"}
 # Kinds whose system must be told, by status 2 among other things, if the machine could not grade.
 HOSTED = {*NEED_STATUS_ZERO, "gradescope", "prairielearn"}
-CAVEATS = (SELF_CHECK, NO_RELAY, NO_VIRTUAL_TIME)
+CAVEATS = (SELF_CHECK, NO_RELAY, NO_VIRTUAL_TIME, OTHER_RUNTIME)
 # Kinds that only the teacher reads. Students may read all others, and the log of the run that wrote them.
 FOR_TEACHERS = {"csv", "json"}
 # A spreadsheet takes a cell that begins with one of these for a formula; the wide ones in Japan, for example.
@@ -135,7 +136,9 @@ class Summary:
                 f"{len(self.results)}, worth {missing} of {number(self.points)} points. The score is a lower bound, "
                 f"not a final grade. {advice}"
             )
-        caveats = [finding for finding in self.findings if finding.kind in CAVEATS and not self.build_failed]
+        # Another compiler may be why the build failed.
+        kinds = (OTHER_RUNTIME,) if self.build_failed else CAVEATS
+        caveats = [finding for finding in self.findings if finding.kind in kinds]
         return "\n".join(filter(None, [text, render(caveats), self._gaps()]))
 
     def _gaps(self) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ovid_master import VERSION
@@ -21,6 +21,7 @@ ASSIGNMENT, TESTS = "ASSIGNMENT.md", "tests"
 # The public part of a teacher's own lab.
 LAB_FOLDER = "ovid-lab"
 INCLUDED_NAME = re.compile(r"[a-z][a-z0-9-]*")
+RUNTIME_VERSION = re.compile(r"[0-9]{1,4}(\.[0-9]{1,4})?")
 HEAD_BYTES = 4096
 
 
@@ -32,15 +33,18 @@ class Handout:
     lab: str
     is_own: bool = False  # whether the lab is a teacher's own, and described in LAB_FOLDER
     version: str = ""  # of the ovid that wrote it; empty if that did not say
+    # The course's version of the starter's language, such as {"go": "1.22"}. Earlier versions ignore this key.
+    runtimes: dict[str, str] = field(default_factory=dict)
 
     def lab_argument(self) -> str:
         """The value of `--lab` that selects the lab."""
         return str((self.folder / LAB_FOLDER).absolute()) if self.is_own else self.lab
 
 
-def contents(lab: str, is_own: bool) -> bytes:
+def contents(lab: str, is_own: bool, runtimes: dict[str, str]) -> bytes:
     """The contents of FILE."""
-    return (json.dumps({"format": FORMAT, "lab": lab, "own": is_own, "version": VERSION}) + "\n").encode()
+    entries = {"format": FORMAT, "lab": lab, "own": is_own, "version": VERSION, "runtimes": runtimes}
+    return (json.dumps(entries) + "\n").encode()
 
 
 def find(folder: Path) -> Handout | None:
@@ -60,7 +64,13 @@ def find(folder: Path) -> Handout | None:
     # The name of an included lab must not be a path.
     if not isinstance(lab, str) or not (is_own is True or INCLUDED_NAME.fullmatch(lab)):
         raise LabMistake(printable(f"{path} names no lab; {remedy}"))
-    return Handout(folder, lab, is_own is True, version)
+    return Handout(folder, lab, is_own is True, version, _runtimes(entries.get("runtimes")))
+
+
+def _runtimes(entry: object) -> dict[str, str]:
+    """They only lead to a note, so an entry that is not understood must not stop a grade."""
+    pairs = entry.items() if isinstance(entry, dict) else ()
+    return {name: text for name, text in pairs if isinstance(text, str) and RUNTIME_VERSION.fullmatch(text)}
 
 
 def _by_title(folder: Path) -> Handout | None:

@@ -150,6 +150,9 @@ class OwnOutputs(WithUpload):
     }
     LARGE: ClassVar = {
         "ovid-runs/latest/0-1000.core": bytes(3 << 20),
+        ".devcontainer/Dockerfile": b"FROM python\n",
+        ".devcontainer/renamed.whl": bytes(2 << 20),
+        "ovid_toolkit_student-0.6.0-py3-none-manylinux2014_x86_64.whl": bytes(2 << 20),
         **{f"ovid-runs/.build-cache/{number}": b"" for number in range(200)},
     }
 

@@ -280,7 +280,7 @@ class Starters(Student):
             (self.work / "build").unlink()
         lines = (self.work / name).read_text().splitlines()
         line = next(number for number, text in enumerate(lines) if "TODO (promises 3 and 8)" in text)
-        task = json.loads((self.work / ".vscode" / "tasks.json").read_text())["tasks"][1]
+        task = json.loads((self.work / ".vscode" / "tasks.json").read_text())["tasks"][-1]
         flags = task["command"].replace("${input:server}", "0").split()[1:]
         self.grader = self.terminal(*GRADE, *TEST, *flags, "--debug-port=0", *words, **variables)
         signs = task["problemMatcher"]["background"]

@@ -109,8 +109,10 @@ class Contents(Course):
             ovid(self.folder, "init", "x", "--lab=echo", "--language=go"), "starter code in c;"
         )
         self.init("echo")
-        others = [name for name in files_in(self.alice) if not name.startswith(("tests/", "ovid-lab/"))]
-        self.assertEqual(set(others), {*starter, "ASSIGNMENT.md", "handout.json"})
+        others = [
+            name for name in files_in(self.alice) if not name.startswith(("tests/", "ovid-lab/", ".dev"))
+        ]
+        self.assertEqual(set(others), {*starter, ".gitattributes", "ASSIGNMENT.md", "handout.json"})
         self.assertTrue(os.access(self.alice / "process", os.X_OK))
 
     def test_a_copy_of_an_included_lab_hands_out_the_same_starters(self):
@@ -190,8 +192,9 @@ class IncludedLabs(Course):
         self.assertNotIn("version", ovid(self.alice, *words).stderr)
         changed, missing = sorted(name for name in fresh if name.endswith(".input"))[:2]
         mine = {"main.py": "# mine\n", "tests/mine.input": "sleep 1\n", "tests/mine.output": ""}
+        runtimes = json.loads(fresh["handout.json"])["runtimes"]
         old = {
-            "handout.json": '{"format": 1, "lab": "raft", "own": false}',
+            "handout.json": json.dumps({"format": 1, "lab": "raft", "own": False, "runtimes": runtimes}),
             "ASSIGNMENT.md": "",
             changed: "sleep 2\n",
         }

@@ -153,6 +153,9 @@ RUN apt-get update \\
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends {packages} \\
     && rm -rf /var/lib/apt/lists/*
 {tools}
+# Python's image has no bytecode, and an ordinary user cannot add it, so every start would compile the library again.
+RUN python3 -c 'import compileall, sysconfig; compileall.compile_dir(sysconfig.get_path("stdlib"), quiet=2)'
+
 # The mounted folder may belong to another user id, and the container may run under that one.
 RUN useradd --create-home --uid 1000 --shell /bin/bash {user} \\
     && chmod 1777 /home/{user} \\

@@ -328,7 +328,7 @@ lint/arm64: tools
 	$(idle) .ci/stepper arm64
 
 # The wheels with their own optimised builds are left to the soak.
-packages = $(addprefix package/,$(call size,tester msrv deb wheels,crates git wheel student))
+packages = $(addprefix package/,$(call size,git msrv deb wheels,crates tester wheel student))
 package/%: private inputs = $(program) .ci/packages .ci/service
 $(packages): package/%: $(build)
 	$(if $(filter msrv,$*),$(idle)) .ci/packages $*

@@ -19,7 +19,7 @@ for line in iter(master.makefile().readline, "crash\\n"):
 """
 
 
-class Handout(InSandbox):
+class WithHandout(InSandbox):
     def setUp(self):
         super().setUp()
         self.mine = write_submission(self.folder / "mine", SERVE)
@@ -43,6 +43,8 @@ class Handout(InSandbox):
         self.ran = re.findall(r"^(\S+) (?:correct|wrong|not run)", done.stdout, re.MULTILINE)
         return done.stderr + done.stdout
 
+
+class Handout(WithHandout):
     def test_one_failure_is_explained_and_every_test_keeps_its_line(self):
         said = self.grade("--shrink-seconds=1")
         self.assertEqual(self.ran, list(TESTS))

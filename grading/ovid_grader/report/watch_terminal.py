@@ -63,7 +63,7 @@ class WatchTerminal(Terminal):
             each.case.name for each in results if each.verdict == WRONG and each.case.name != self.explained
         ]
         if others:
-            self.progress.say(f"also wrong: {scripts.listed(others)}")
+            self.progress.say(f"other failures: {scripts.listed(others)}")
 
     def print_rest(self, due: list[Case], summary: reports.Summary, runs: RunFolder | None) -> None:
         assert self.page is not None

@@ -7,12 +7,13 @@ import subprocess
 import sys
 import zipfile
 
+import packages  # noqa: F401
 from echo_lab import write
 from grading_support import GRADER, SCRIPTS, SERVE, WithFolder, write_submission
-from ovid_grader.intake import working_folder
 from systems import OVID
 
 from grader.test_student_runs import WithHandout
+from ovid_grader.intake import working_folder
 
 OWN = {"build", "process", "stopall", "server.py", "handout.json"}
 
@@ -25,9 +26,19 @@ class Pack(WithHandout):
     def test_results_builds_and_secrets_stay_out(self):
         write_submission(self.mine, SERVE)
         own = {".gitignore": "\ufeffout/\r\n!kept.o\r\n", "kept.o": "", "store/db.py": "", "Übung 1.txt": ""}
-        others = ["ovid-failures/a.input", ".git/config", "__pycache__/a.pyc", ".server.py.swp", "out/a", "A.class"]
+        others = [
+            "ovid-failures/a.input",
+            ".git/config",
+            "__pycache__/a.pyc",
+            ".server.py.swp",
+            "out/a",
+            "A.class",
+        ]
         others += ["env/pyvenv.cfg", "target/CACHEDIR.TAG", ".env", ".ssh/config", ".devcontainer/Dockerfile"]
-        secrets = {"key": "-----BEGIN OPENSSH " + "PRIVATE KEY-----", "notes.md": f"\ntoken: ghp_{'a' * 36}\n"}
+        secrets = {
+            "key": "-----BEGIN OPENSSH " + "PRIVATE KEY-----",
+            "notes.md": f"\ntoken: ghp_{'a' * 36}\n",
+        }
         write(self.mine, {**own, **dict.fromkeys(others, ""), **secrets, "server": "\x7fELF"})
         (self.mine / "link.py").symlink_to("server.py")
         os.mkfifo(self.mine / "pipe")
@@ -56,13 +67,15 @@ class Pack(WithHandout):
         )
         with open(self.folder / "out/gradebook.csv", encoding="utf-8-sig") as file:
             (row,) = csv.DictReader(file)
-        self.assertEqual((row["status"], row["score"]), ("graded", "1"))
+        self.assertEqual((row["Status"], row["Score"]), ("graded", "1"))
 
     def test_a_forgotten_file_shows_and_can_be_kept(self):
         write_submission(self.mine, SERVE)
         write(self.mine, {".gitignore": "*.py\n"})
         said = self.grade("--pack", "-kalive")
-        self.assertRegex(said, r"1-basics/alive passes in your folder, but not in upload.zip.* left out: server.py")
+        self.assertRegex(
+            said, r"1-basics/alive passes in your folder, but not in upload.zip.* left out: server.py"
+        )
         write(self.mine, {".gitignore": "*.py\n!server.py\n"})
         self.assertIn("gets 3 of 3 points in the visible tests. Hand it in.", self.grade("--pack", status=0))
 

@@ -33,7 +33,9 @@ class Watch(WithHandout):
             text=True,
         )
         self.lines = queue.Queue()
-        reader = threading.Thread(target=lambda: [*map(self.lines.put, self.watch.stdout), self.lines.put(None)])
+        reader = threading.Thread(
+            target=lambda: [*map(self.lines.put, self.watch.stdout), self.lines.put(None)]
+        )
         reader.start()
         for cleanup in (self.watch.stdout.close, reader.join, self.watch.wait, self.watch.terminate):
             self.addCleanup(cleanup)
@@ -61,7 +63,9 @@ class Watch(WithHandout):
         self.start("--seeds=1", "--search=0")
         said = self.read()
         self.assertEqual(self.ran, ["1-basics/alive", "2-log/short"])
-        self.assertRegex(said, r"(?s)expected:.*\nalso wrong: 2-log/a-long, generated/seed-1\n1 of 4 correct")
+        self.assertRegex(
+            said, r"(?s)expected:.*\nother failures: 2-log/a-long, generated/seed-1\n1 of 4 correct"
+        )
         self.assertEqual(said.count("expected:"), 1)
         self.save("process", f"#!/bin/sh\n{SERVE}\n")
         said = self.read()
@@ -101,9 +105,9 @@ class Watch(WithHandout):
         self.assertTrue(wait_for(lambda: "no such luck" in self.state()["ending"]))
         self.save("build", "#!/bin/sh\n")
         self.read()
-        self.save("tests/1-basics/alive.input", "0 strat 1 10000\n")
-        self.read("strat")
-        self.save("tests/1-basics/alive.input", "0 start 1 10000\n0 alive\n")
+        self.save("tests/points.json", "{")
+        self.read("grading.py: .*points.json")
+        self.save("tests/points.json", "{}")
         self.assertIn("1 of 1 correct", self.read())
 
     def test_the_server_gives_only_pages_and_only_for_its_token(self):
@@ -116,7 +120,13 @@ class Watch(WithHandout):
         with fetch(f"{origin}/{token}/{test['page']}") as page:
             self.assertIn(b"2-log/short", page.read())
         write(self.mine, {"page.html": "private"})
-        for path in ("watch.js", f"{token[1:]}/watch.js", f"{token}/../page.html", f"{token}/.gitignore", "%00"):
+        for path in (
+            "watch.js",
+            f"{token[1:]}/watch.js",
+            f"{token}/../page.html",
+            f"{token}/.gitignore",
+            "%00",
+        ):
             with self.subTest(path), self.assertRaisesRegex(urllib.error.HTTPError, "404"):
                 fetch(f"{origin}/{path}")
         self.assertIn("another --watch is using", self.grade("--watch", status=2))

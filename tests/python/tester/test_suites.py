@@ -79,7 +79,10 @@ class Python(WithSuite):
         self.assertEqual((flaky["runs"], flaky["failures"], flaky["seed"]), (12, len(failing), failing[0]))
         self.assertLess(len(failing), 12)
         self.assertEqual((steady["verdict"], steady["runs"], skipped["runs"]), ("passed", 12, 0))
-        self.assertRegex(self.text, rf"FAILED in {len(failing)} of 12 +test_dice.Dice.test_even\n +needs .*random numbers.*\n +ovid test")
+        self.assertRegex(
+            self.text,
+            rf"FAILED in {len(failing)} of 12 +test_dice.Dice.test_even\n +needs .*random numbers.*\n +ovid test",
+        )
         failure = ElementTree.parse(self.folder / "r.xml").find(
             f".//testcase[@name='{flaky['name']}']/failure"
         )

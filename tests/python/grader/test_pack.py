@@ -67,7 +67,7 @@ class Pack(WithHandout):
         )
         with open(self.folder / "out/gradebook.csv", encoding="utf-8-sig") as file:
             (row,) = csv.DictReader(file)
-        self.assertEqual((row["Status"], row["Score"]), ("graded", "1"))
+        self.assertEqual((row["Status"], row["chatroom"]), ("graded", "1"))
 
     def test_a_forgotten_file_shows_and_can_be_kept(self):
         write_submission(self.mine, SERVE)

@@ -64,7 +64,7 @@ class Watch(WithHandout):
         said = self.read()
         self.assertEqual(self.ran, ["1-basics/alive", "2-log/short"])
         self.assertRegex(
-            said, r"(?s)expected:.*\nother failures: 2-log/a-long, generated/seed-1\n1 of 4 correct"
+            said, r"(?s)expected:.*\nother failures: 2-log/a-long, generated/seed-1\n.*1 of 4 correct"
         )
         self.assertEqual(said.count("expected:"), 1)
         self.save("process", f"#!/bin/sh\n{SERVE}\n")

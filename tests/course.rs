@@ -61,6 +61,8 @@ fn the_program_has_the_files_of_the_checkout() {
         .args([
             "ls-files",
             "grading/*.py",
+            "grading/*.js",
+            "grading/*.css",
             "master",
             "tests/chatroom",
             "labs",

@@ -17,7 +17,6 @@ class Call:
     """One command line. `files` and `runs` stay empty for the commands that grade nothing."""
 
     def __init__(self, words: list[str], progress: Progress | None = None) -> None:
-        self.words = words
         self.parser = command_line.make_parser()
         self.options = command_line.parse(self.parser, words)
         self.debug = DebugFlags.of(self.options)

@@ -8,12 +8,11 @@ from __future__ import annotations
 import argparse
 import contextlib
 import dataclasses
-import functools
 import os
 import sys
 import tempfile
 import traceback
-from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from ovid_grader.commands import debug_options, hidden_paths, lab_choice, machine_features
 from ovid_grader.commands import options as command_line
@@ -35,7 +34,8 @@ from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master.system import console, own_program
 from ovid_master.system.text import printable
 
-Run = Callable[[Call, lab_choice.Choice, Selection], SingleRun]
+if TYPE_CHECKING:
+    from ovid_grader.commands.watch import Watch
 
 
 def main() -> int:
@@ -45,7 +45,7 @@ def main() -> int:
             # A terminal that cannot show a character must not end the grading.
             stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
     try:
-        return Grading(Call(sys.argv[1:])).main()
+        return Grading(sys.argv[1:]).main()
     except (UsageError, console.NoPort) as error:
         print(f"{PROGRAM}: {printable(str(error), keep=reports.LINES)}", file=sys.stderr)
         return USAGE
@@ -66,8 +66,10 @@ def main() -> int:
 class Grading:
     """One call of the grader."""
 
-    def __init__(self, call: Call, run: Run = SingleRun) -> None:
-        self.call, self._run = call, run
+    def __init__(self, words: list[str], watch: Watch | None = None) -> None:
+        """With `watch`, this is one of its rounds."""
+        self.call, self._watch = watch.call(words) if watch else Call(words), watch
+        self._words = words
         self.parser, self.options, self.progress = self.call.parser, self.call.options, self.call.progress
 
     def main(self) -> int:
@@ -111,8 +113,8 @@ class Grading:
                     raise UsageError(f"{option} {path}: no such file or folder")
         if options.export is not None:
             return self._grade_class(choice, Selection(cases))
-        if options.watch and self._run is SingleRun:
-            return self._watch()
+        if options.watch and self._watch is None:
+            return self._grade_after_saves()
         if options.pack:
             return self._pack(
                 choice, Selection([case for case in cases if not case.is_hidden], failed), tests
@@ -232,16 +234,15 @@ class Grading:
             self.progress.note(note)
         self.call.open_run_folder()
         selection.plan_local_run(self.call, given.folder)
-        return self._run(self.call, choice, selection), hidden_paths.find(
-            self.call, choice, tests, given.folder
-        )
+        run = (self._watch.run if self._watch else SingleRun)(self.call, choice, selection)
+        return run, hidden_paths.find(self.call, choice, tests, given.folder)
 
-    def _watch(self) -> int:
+    def _grade_after_saves(self) -> int:
         """Each round chooses its tests anew, because a save may have changed them."""
-        from ovid_grader.commands.watch import Watch, WatchedRun
+        from ovid_grader.commands.watch import Watch
 
         watch = Watch(self.call)
-        return watch.main(lambda call: Grading(call, functools.partial(WatchedRun, watch)).main())
+        return watch.main(lambda: Grading(self._words, watch).main())
 
     def _pack(self, choice: lab_choice.Choice, selection: Selection, tests: str) -> int:
         from ovid_grader.commands import pack
@@ -250,7 +251,5 @@ class Grading:
             raise UsageError("--pack runs only visible tests, and all of these are hidden")
         with pack.packed(self.call, choice.lab) as upload:
             run, hidden = self._prepare(choice, selection, tests, upload.given)
-            # The teacher's machine does not have the student's folder.
-            status = run.grade(upload.given, [*hidden, os.path.realpath(self.options.submission)])
-            upload.conclude(run.summary, sum(not case.is_hidden for case in choice.cases))
+            status = upload.grade(run, hidden)
         return status

@@ -228,7 +228,7 @@ def make_parser() -> argparse.ArgumentParser:
         help="decides random numbers, delays and thread scheduling in virtual time; "
         "--repeat continues with N+1 (default: 1)",
     )
-    parser.add_argument("--costs", action="store_true", help="at the end, show where the CPU time went")
+    results.add_argument("--costs", action="store_true", help="at the end, show where the CPU time went")
     how.add_argument(
         "--search",
         type=zero_or_more,

@@ -12,11 +12,14 @@ import time
 import zipfile
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 from ovid_grader import GRADER
 from ovid_grader.commands import options as command_line
 from ovid_grader.commands.call import Call
-from ovid_grader.commands.statuses import ALL_CORRECT, SOME_WRONG
+from ovid_grader.commands.lab_choice import Choice
+from ovid_grader.commands.single_run import SingleRun
+from ovid_grader.commands.statuses import ALL_CORRECT, BUILD_FAILED, SOME_WRONG
 from ovid_grader.intake import given_submission, scripts, uploads, working_folder
 from ovid_grader.intake.given_submission import Given
 from ovid_grader.intake.outputs import UPLOAD
@@ -44,23 +47,43 @@ class Upload:
     given: Given  # what the reader has made of it
     left_out: list[str]  # what the submission might need
 
-    def conclude(self, summary: reports.Summary, visible_tests: int) -> None:
+    def grade(self, run: SingleRun, hidden: list[str]) -> int:
+        """The teacher's machine has neither the student's folder nor a virtual environment in it."""
+        folder, path = os.path.realpath(self.call.options.submission), os.environ.get("PATH", os.defpath)
+        outside = [each for each in path.split(os.pathsep) if not Path(each).resolve().is_relative_to(folder)]
+        os.environ["PATH"] = os.pathsep.join(outside)
+        try:
+            status = run.grade(self.given, [*hidden, folder])
+        finally:
+            os.environ["PATH"] = path
+        if run.summary.is_machine_fault or status > BUILD_FAILED:
+            self.call.progress.say(f"{self.path} is written, but its tests could not finish.")
+        else:
+            self._conclude(run.summary, run.choice)
+        return status
+
+    def _conclude(self, summary: reports.Summary, choice: Choice) -> None:
         """Says what the archive is worth, and whether it lacks something that the folder has."""
-        say = self.call.progress.say
+        say, visible_tests = self.call.progress.say, sum(not case.is_hidden for case in choice.cases)
         if lacking := self._passes_only_in_folder(summary):
             which = f" These were left out: {', '.join(self.left_out)}." * bool(self.left_out)
             say(
                 f"{lacking} in your folder, but not in {self.path}, so it needs a file that is not there.{which} "
                 "The line `!NAME` in .gitignore keeps a file. Do not use files outside the folder, or its path."
             )
-        if summary.build_failed:
+        if summary.build_failed and not summary.is_build_cut_short:
             say(f"{self.path} does not build, and would get no points.")
-        elif summary.is_incomplete or len(summary.results) < visible_tests:
+        elif summary.nothing_ran or summary.is_incomplete or len(summary.results) < visible_tests:
             say(f"{self.path} is written, but not all tests have run on it.")
         else:
             points = f"{reports.number(summary.score)} of {reports.number(summary.points)} points"
             advice = "Hand it in." if summary.all_correct else "You can hand it in, or fix it and pack again."
-            say(f"{self.path} gets {points} in the visible tests. {advice}")
+            tests = (
+                "your folder's tests, which may not be your teacher's"
+                if choice.caveat
+                else "the visible tests"
+            )
+            say(f"{self.path} gets {points} in {tests}. {advice}")
 
     def _passes_only_in_folder(self, summary: reports.Summary) -> str:
         """Runs the simplest failed test in the folder. Returns what works there, if it does."""

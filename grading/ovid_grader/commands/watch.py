@@ -23,7 +23,6 @@ from ovid_grader.intake import scripts, working_folder
 from ovid_grader.intake.unpacking import FILES_MAX
 from ovid_grader.judge import run_folder
 from ovid_grader.judge.run import Result, Runner
-from ovid_grader.judge.submission import Submission
 from ovid_grader.judge.tester import Tester
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.report import reports, watch_page
@@ -35,6 +34,7 @@ from ovid_grader.sandbox.sandbox import Sandboxes
 Snapshot = dict[str, tuple[int, int, int, int]]
 # Looking for saves takes at most this share of a CPU, also in a large or slow folder.
 POLL_SECONDS, POLL_SHARE = 0.04, 0.1
+SETTLING_POLLS_MAX, LOG_TAIL_BYTES = 25, 1 << 16
 
 
 class Watch:
@@ -43,9 +43,13 @@ class Watch:
     def __init__(self, call: Call) -> None:
         self.sandboxes = Sandboxes()
         self.isolations: dict[tuple[bool, bool], Isolation] = {}
+        self.is_cancelled = False
         self.last_failure = ""  # the test that was last explained
         self._call, self._folder = call, call.options.submission
         self._written = command_line.written_paths(call.options)
+        self._files: Snapshot = {}
+        self._logs: set[str] = set()
+        self._address = ""  # of the page
         self._signal = 0
         self._pause = POLL_SECONDS
         runs = command_line.runs_of(call.options)
@@ -57,49 +61,79 @@ class Watch:
         except OSError as error:
             raise UsageError(f"cannot write the page in {runs}: {error.strerror} (--runs)") from error
 
-    def main(self, grade: Callable[[Call], object]) -> int:
+    def main(self, grade: Callable[[], object]) -> int:
         """Calls `grade` now and after each save, until a signal comes."""
         for number in ENDING_SIGNALS:
             signal.signal(number, self._take_signal)
         say = self._call.progress.say
         with contextlib.closing(self.page), ThreadPoolExecutor(1) as pool:
-            files = self._snapshot()
-            say(f"Each save runs the tests again, and Ctrl-C ends this. The page is at {self.page.open()}")
+            self._files, self._address = self._snapshot(), self.page.open()
+            say(f"Each save runs the tests again, and Ctrl-C ends this. The page is at {self._address}")
             while not self._signal:
+                self.is_cancelled = False
                 self.sandboxes.stopping.clear()
                 self.page.begin()
                 running = pool.submit(self._round, grade)
                 try:
-                    saved = self._wait_for_save(files, running)
+                    changed = self._wait_for_save(running)
                 finally:
+                    self.is_cancelled = True
                     self.sandboxes.stop()
                 running.result()
-                if saved != files:
-                    # An editor may save in steps, and several files.
-                    while (later := self._poll()) != saved:
-                        saved = later
-                    changed = sorted({name for name, _ in saved.items() ^ files.items()})
-                    say(f"\n-- {time.strftime('%H:%M:%S')}, after a change of {scripts.listed(changed)}")
-                    files = saved
+                # An editor may save in steps, and several files.
+                for _ in range(SETTLING_POLLS_MAX):
+                    if self._signal or not (more := self._changes()):
+                        break
+                    changed |= more
+                if not self._signal:
+                    say(
+                        f"\n-- {time.strftime('%H:%M:%S')}, after a change of {scripts.listed(sorted(changed))}"
+                    )
         return 128 + self._signal
 
-    def _round(self, grade: Callable[[Call], object]) -> None:
+    def call(self, words: list[str]) -> Call:
+        """The call of one round."""
+        call = Call(words, self._call.progress.successor())
+        call.terminal = WatchTerminal(call.options, call.progress, None, page=self.page)
+        return call
+
+    def run(self, call: Call, choice: lab_choice.Choice, selection: Selection) -> SingleRun:
+        """The grading of one round."""
+        return _Round(self, call, choice, selection)
+
+    def _round(self, grade: Callable[[], object]) -> None:
         try:
-            call = Call(self._call.words, self._call.progress.successor())
-            call.terminal = WatchTerminal(call.options, call.progress, None, page=self.page)
-            grade(call)
+            grade()
         except UsageError as error:  # The next save may repair the test or the handout.
             self._call.progress.say(f"{command_line.PROGRAM}: {error}")
             self.page.end(str(error), is_failure=True)
 
-    def _wait_for_save(self, files: Snapshot, running: Future[None]) -> Snapshot:
+    def _wait_for_save(self, running: Future[None]) -> set[str]:
         while not self._signal:
             if running.done():
                 running.result()
             self.page.write()
-            if (saved := self._poll()) != files:
-                return saved
-        return files
+            if changed := self._changes():
+                return changed
+        return set()
+
+    def _changes(self) -> set[str]:
+        """The files that have changed after a short pause, except those that record this command's output."""
+        before, self._files = self._files, self._poll()
+        changed = {name for name, _ in before.items() ^ self._files.items()} - self._logs
+        self._logs |= set(filter(self._is_log, changed))
+        return changed - self._logs
+
+    def _is_log(self, name: str) -> bool:
+        """Each line of a round would otherwise start the next one, as with `| tee out.txt`."""
+        path = os.path.join(self._folder, name)
+        if not os.path.isfile(path):
+            return False
+        with contextlib.suppress(OSError), open(path, "rb") as file:
+            facts = os.fstat(file.fileno())
+            file.seek(max(0, facts.st_size - LOG_TAIL_BYTES))
+            return os.path.samestat(facts, os.fstat(2)) or self._address.encode() in file.read()
+        return False
 
     def _poll(self) -> Snapshot:
         time.sleep(self._pause)
@@ -110,7 +144,6 @@ class Watch:
 
     def _snapshot(self) -> Snapshot:
         files: Snapshot = {}
-        outputs = [os.fstat(descriptor) for descriptor in (1, 2)]
         try:
             for count, entry in enumerate(working_folder.walk(self._folder, self._written)):
                 if count > FILES_MAX:
@@ -119,8 +152,7 @@ class Watch:
                     continue
                 with contextlib.suppress(OSError):  # It is gone, or a link that leads nowhere.
                     facts = os.stat(entry.path)
-                    if not any(os.path.samestat(facts, output) for output in outputs):
-                        files[entry.name] = facts.st_ino, facts.st_mode, facts.st_size, facts.st_mtime_ns
+                    files[entry.name] = facts.st_ino, facts.st_mode, facts.st_size, facts.st_mtime_ns
         except OSError as error:
             raise UsageError(f"--watch: cannot read {error.filename}: {error.strerror}") from error
         return files
@@ -129,15 +161,14 @@ class Watch:
         self._signal = number
 
 
-class WatchedRun(SingleRun):
-    """One round. It ends without a word once the sandboxes are stopped."""
+class _Round(SingleRun):
+    """If it is cancelled, it ends without a word."""
 
     def __init__(self, watch: Watch, call: Call, choice: lab_choice.Choice, selection: Selection) -> None:
         super().__init__(call, choice, selection)
         assert isinstance(call.terminal, WatchTerminal) and call.runs is not None
         self._watch, self._terminal = watch, call.terminal
         self.sandboxes = watch.sandboxes
-        self._is_cancelled = False
         selection.put_failures_first(watch.last_failure)
         call.terminal.print_ready(selection.due(), {})
         watch.page.plan(choice.name(), selection.due(), call.runs.path)
@@ -164,17 +195,13 @@ class WatchedRun(SingleRun):
         self._end_if_cancelled()
         super()._on_result(runner, summary, done, total, result)
 
-    def _clean_up(self, submission: Submission | None) -> None:
-        self._is_cancelled = self.sandboxes.stopping.is_set()
-        super()._clean_up(submission)
-
     def _finish(self, status: int) -> int:
         self._watch.last_failure = self._terminal.explained or self._watch.last_failure
-        if not self._is_cancelled:
+        if not self._watch.is_cancelled:
             return super()._finish(status)
         self.selection.remember_failures(list(self.results.values()))
         return status
 
     def _end_if_cancelled(self) -> None:
-        if self.sandboxes.stopping.is_set():
+        if self._watch.is_cancelled:
             raise Interrupted(signal.SIGINT)

@@ -17,6 +17,7 @@ class Rule:
 
     expression: re.Pattern[str]  # for a whole path, with a slash at the end of a folder's
     ignores: bool  # False after `!`
+    is_literal: bool  # whether it spells out the last name of the path
 
 
 def parse(text: str, folder: str = "") -> list[Rule]:
@@ -26,18 +27,24 @@ def parse(text: str, folder: str = "") -> list[Rule]:
         pattern = re.sub(r"(?<!\\) +$", "", line)
         if not pattern or pattern.startswith("#"):
             continue
-        ignores = not pattern.startswith("!")
+        is_literal = not re.search(r"[*?\[][^/]*/?$", pattern)
         try:
             expression = re.escape(folder) + _translate(pattern.removeprefix("!"))
-            rules.append(Rule(re.compile(expression, re.DOTALL), ignores))
+            rules.append(Rule(re.compile(expression, re.DOTALL), not pattern.startswith("!"), is_literal))
         except re.error:
             continue  # A range such as [z-a] matches nothing in Git either.
     return rules
 
 
-def decide(rules: Sequence[Rule], path: str) -> bool | None:
-    """Whether the last matching rule ignores a path; None if none matches. A folder's path ends in a slash."""
-    return next((rule.ignores for rule in reversed(rules) if rule.expression.fullmatch(path)), None)
+def deciding(rules: Sequence[Rule], path: str) -> Rule | None:
+    """The last rule that matches. A folder's path ends in a slash."""
+    return next((rule for rule in reversed(rules) if rule.expression.fullmatch(path)), None)
+
+
+def ignores(rules: Sequence[Rule], path: str) -> bool:
+    """Whether the rules ignore a path, apart from what they say of the folders above it."""
+    rule = deciding(rules, path)
+    return rule is not None and rule.ignores
 
 
 def _translate(pattern: str) -> str:

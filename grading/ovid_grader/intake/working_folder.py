@@ -17,7 +17,7 @@ from ovid_grader.intake.ignore_rules import Rule
 from ovid_master.system.text import plain
 
 # Why something is not among the own files. Nobody would look for the first kind in an upload.
-INCIDENTAL, BUILT, IGNORED, SECRET = "incidental", "built or installed", "in .gitignore", "secret"
+INCIDENTAL, BUILT, IGNORED, SECRET = "incidental", "generated or installed", "in .gitignore", "secret"
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,7 @@ class Entry:
     name: str  # relative, and with a slash at the end of a folder's
     path: str
     why_not: str = ""  # empty for an own one
-    is_wanted: bool = False  # whether .gitignore says so
+    is_wanted: bool = False  # whether .gitignore keeps it by name. A pattern such as `!*.py` keeps no secret.
 
 
 def walk(root: str, written: Collection[str] = ()) -> Iterator[Entry]:
@@ -49,15 +49,17 @@ def walk(root: str, written: Collection[str] = ()) -> Iterator[Entry]:
             continue
         for item in items:
             name = prefix + item.name + "/" * item.is_dir(follow_symlinks=False)
-            is_ignored = ignore_rules.decide(rules, name)
+            rule = ignore_rules.deciding(rules, name)
             parts = name.rstrip("/").split("/")
             is_result = name == outputs.UPLOAD or outputs.is_output(parts)
             if item.path in written or is_result or archives.is_junk(parts):
                 entry = Entry(name, item.path, INCIDENTAL)
-            elif is_ignored is False:
+            elif rule and rule.is_literal and not rule.ignores:
                 entry = Entry(name, item.path, is_wanted=True)
             else:
-                entry = Entry(name, item.path, _by_name(name, item.path) or IGNORED * bool(is_ignored))
+                entry = Entry(
+                    name, item.path, _by_name(name, item.path) or IGNORED * bool(rule and rule.ignores)
+                )
             yield entry
             if name.endswith("/") and not entry.why_not:
                 waiting.append((name, item.path, rules))
@@ -67,7 +69,7 @@ def why_not_handed_in(entry: Entry) -> str:
     """Like `why_not`, but it also looks for secrets, and into a file. The submission may well use a secret."""
     if entry.why_not or entry.is_wanted:
         return entry.why_not
-    if ignore_rules.decide(SECRET_NAMES, entry.name):
+    if ignore_rules.ignores(SECRET_NAMES, entry.name):
         return SECRET
     if os.path.islink(entry.path) or entry.name.endswith("/"):
         return ""
@@ -82,10 +84,10 @@ def why_not_handed_in(entry: Entry) -> str:
 
 
 def _by_name(name: str, path: str) -> str:
-    if ignore_rules.decide(INCIDENTAL_NAMES, name):
+    if ignore_rules.ignores(INCIDENTAL_NAMES, name):
         return INCIDENTAL
     is_marked = name.endswith("/") and any(os.path.exists(os.path.join(path, mark)) for mark in FOLDER_MARKS)
-    return BUILT if is_marked or ignore_rules.decide(BUILT_NAMES, name) else ""
+    return BUILT if is_marked or ignore_rules.ignores(BUILT_NAMES, name) else ""
 
 
 def _rules(patterns: str) -> list[Rule]:
@@ -94,10 +96,10 @@ def _rules(patterns: str) -> list[Rule]:
 
 # Vim creates `4913` to see whether it can write, and JetBrains' editors save through `___jb_tmp___`.
 INCIDENTAL_NAMES = _rules(
-    r"""*~ .*.sw? .#* \#*# 4913 *___jb_*___ .idea/ .vscode/ .devcontainer/ .hg/ .svn/ .jj/ .pids/ nohup.out *.log
+    r"""*~ .*.sw? .#* \#*# 4913 *___jb_*___ .idea/ .vscode/ .devcontainer/ .hg/ .svn/ .jj/ .pids/ nohup.out
     __pycache__/ *.pyc .mypy_cache/ .pytest_cache/ .ruff_cache/ .ovid-* ovid_toolkit*.whl"""
 )
-BUILT_NAMES = _rules("*.class *.o node_modules/ .gradle/ *.dSYM/")
+BUILT_NAMES = _rules("*.class *.o *.log node_modules/ .gradle/ *.dSYM/")
 # Those of a virtual environment, of conda, of a cache such as Cargo's `target`, and of CMake's build folder.
 FOLDER_MARKS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "CMakeCache.txt")
 # ELF, and Mach-O for one architecture. A Java class begins like Mach-O for several.

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 from ovid_grader.judge import outside
+from ovid_grader.judge.findings import Blame
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
 from ovid_grader.sandbox.census import size_of
 from ovid_grader.sandbox.order import MIB
@@ -36,6 +37,8 @@ class Budget:
         return result
 
     def _watch(self) -> None:
+        if self._submission.sandboxes.stopping.is_set():
+            raise BuildFailed("build: interrupted", Blame.ENVIRONMENT)
         if time.monotonic() > self._measured_at + MEASURE_SECONDS:
             self._measure()
 

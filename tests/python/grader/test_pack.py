@@ -6,6 +6,7 @@ import random
 import subprocess
 import sys
 import zipfile
+from unittest import mock
 
 import packages  # noqa: F401
 from echo_lab import write
@@ -47,14 +48,21 @@ class Pack(WithHandout):
             self.assertEqual(self.packed(), {*OWN, *own, "link.py"})
         self.assertIn("left out (secret): .env, .ssh/\n", said)
         self.assertIn("left out (secret: line 2 has a key or a token): notes.md\n", said)
-        self.assertIn("left out (built or installed): A.class, env/, server, target/\n", said)
+        self.assertIn("left out (generated or installed): A.class, env/, server, target/\n", said)
         self.assertIn("left out (in .gitignore): out/\n", said)
         self.assertTrue(said.endswith("upload.zip is written, but not all tests have run on it.\n"), said)
 
+    def test_a_pattern_that_keeps_files_keeps_no_secret(self):
+        rules = "*\n!*/\n!*.py\n!build\n!process\n!stopall\n!*.json\n"
+        others = {"conf.py": f"ghp_{'a' * 36}", ".ssh/a.py": "", "env/pyvenv.cfg": "", "env/a.py": ""}
+        write(self.mine, {".gitignore": rules, **others})
+        self.grade("--pack", "-kalive", status=0)
+        self.assertEqual(self.packed(), OWN)
+
     def test_a_class_gives_the_upload_the_same_points(self):
         said = self.grade("--pack")
-        self.assertIn("upload.zip gets 1 of 3 points in the visible tests", said)
-        self.assertNotIn("in your folder", said)
+        self.assertIn("upload.zip gets 1 of 3 points in your folder's tests, which may not be", said)
+        self.assertNotIn("but not in", said)
         (self.folder / "export").mkdir()
         (self.mine / "upload.zip").rename(self.folder / "export/ada.zip")
         words = ["--lab=chatroom", "--tests=mine/tests", "--class=export", "--out=out"]
@@ -77,12 +85,21 @@ class Pack(WithHandout):
             said, r"1-basics/alive passes in your folder, but not in upload.zip.* left out: server.py"
         )
         write(self.mine, {".gitignore": "*.py\n!server.py\n"})
-        self.assertIn("gets 3 of 3 points in the visible tests. Hand it in.", self.grade("--pack", status=0))
+        self.assertIn("upload.zip gets 3 of 3 points", self.grade("--pack", status=0))
 
     def test_the_upload_cannot_use_the_folder_that_it_came_from(self):
         write_submission(self.mine, SERVE, build=f"cat {self.mine}/server.py")
         said = self.grade("--pack", "-kalive", status=3)
         self.assertRegex(said, r"The build works in your folder, but not.*\nupload.zip does not build")
+
+    def test_the_upload_cannot_use_a_virtual_environment_in_the_folder(self):
+        write_submission(self.mine, SERVE, build="tool")
+        write(self.mine, {"env/pyvenv.cfg": "", "env/bin/tool": "#!/bin/sh\n"})
+        (self.mine / "env/bin/tool").chmod(0o755)
+        with mock.patch.dict(os.environ, PATH=f"{self.mine}/env/bin:{os.environ['PATH']}"):
+            self.assertRegex(
+                self.grade("--pack", "-kalive", status=3), "works in your folder.*left out: env/"
+            )
 
     def test_an_unusable_upload_is_refused_and_the_earlier_one_stays(self):
         write(self.mine, {"upload.zip": "earlier"})

@@ -94,6 +94,7 @@ class Watch(WithHandout):
         self.read()
         others = ["0.journal", ".process.swp", "process~", "__pycache__/a.pyc", ".git/index", "upload.zip"]
         write(self.mine, dict.fromkeys([*others, "pages/a.html"], "x"))
+        self.save("output.txt", f"The page is at {self.address}\n")
         (self.mine / "server.py").unlink()
         self.assertRegex(self.read(), r"^\n-- [\d:]+, after a change of server.py\n")
 

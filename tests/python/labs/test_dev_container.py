@@ -185,7 +185,8 @@ class Note(InSandbox):
         options = ["-k", "alive-single", "--one-pace", "--search=0", "--report", "tap=../tap", *words]
         done = subprocess.run(
             [sys.executable, GRADER, ".", *options],
-            cwd=self.mine, env={**os.environ, "OVID_BIN": OVID},
+            cwd=self.mine,
+            env={**os.environ, "OVID_BIN": OVID},
             capture_output=True,
             text=True,
             check=False,

@@ -2,7 +2,7 @@
 """Grades known wrong solutions with the test that catches each, and checks whether the cause names the faulty code.
 
 The faulty lines are those that a bug's patch changes. Without a patch, they are the lines that read `mistake`, or the
-whole of an example, which overrides only what it gets wrong. docs/results/causes.md has the results.
+whole of an example, which overrides only what it gets wrong. docs/results/blind.md has the results.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The races of docs/results/causes.md, with their faulty lines. tests/bugs.py checks that each cause names one.
+"""Two samples of races, with their faulty lines. tests/bugs.py checks that each cause names one.
 
 As a program, prints the causes of one sample, and what each has cost.
 """

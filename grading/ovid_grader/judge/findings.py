@@ -24,6 +24,7 @@ PASSED_ON_LINUX = "passed_on_linux"
 # Help with debugging.
 STANDARD_ERROR, NOTE, SHRUNK, SAVED, TRACE, REPEAT = "stderr", "note", "shrunk", "saved", "trace", "repeat"
 STANDARD_OUTPUT, BREAKPOINT, ROUNDS, CAUSE = "stdout", "breakpoint", "rounds", "cause"
+MISTAKE = "mistake"  # one of the usual ones, which mistakes.py lists
 # A check that one test did not get.
 REAL_TIME, UNSEARCHED, ENDED_EARLY = "real_time", "unsearched", "ended_early"
 # Caveats about a whole run.

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any
 
-from ovid_grader.judge import decision, replay, second_opinion, verdict
+from ovid_grader.judge import decision, mistakes, replay, second_opinion, verdict
 from ovid_grader.judge.cause import SHRINK_FLAG, Cause
 from ovid_grader.judge.decision import Step, Trust
 from ovid_grader.judge.findings import (
@@ -241,6 +241,8 @@ def judge(
         attempt.undecided = _shown(
             "\n".join(["no answer was wrong, but some were missing", *result["findings"]])
         )
+    if result["trouble"]:
+        attempt.mistake = mistakes.of_nodes(result["trouble"], outcome.logs)
     attempt.add_breakpoint((result["replay"] or {}).get("breakpoint"))
     return attempt
 

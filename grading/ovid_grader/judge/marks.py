@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from ovid_grader.judge.cause import Cause
-from ovid_grader.judge.findings import Blame, Finding
+from ovid_grader.judge.findings import MISTAKE, Blame, Finding
 from ovid_grader.judge.tester import Attempt
 from ovid_grader.judge.traces import MASTER_TRACE
 from ovid_grader.lab import history
@@ -36,9 +36,9 @@ _NAMES = {
 
 
 def mark_attempt(attempt: Attempt, findings: list[Finding]) -> None:
-    """Marks the failure in an attempt's trace, with the findings that blame the submission."""
+    """Marks the failure in an attempt's trace, with its mistake and the findings that blame the submission."""
     assert attempt.traces is not None
-    reasons = [each.text for each in findings if each.blame is Blame.SUBMISSION]
+    reasons = [each.text for each in findings if each.blame is Blame.SUBMISSION or each.kind == MISTAKE]
     evidence = attempt.violation.evidence if attempt.violation else []
     path = os.path.join(attempt.traces, MASTER_TRACE)
     mark_failure(path, attempt.line, "\n".join(reasons), evidence)

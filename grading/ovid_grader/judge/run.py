@@ -19,6 +19,7 @@ from ovid_grader.judge.failures import Kept
 from ovid_grader.judge.findings import (
     INTERNAL,
     INTERRUPTED,
+    MISTAKE,
     NOTE,
     REAL_TIME,
     REPEAT,
@@ -342,6 +343,8 @@ class Runner:
             result.failed = case
             if self._deserves_cause(result.case, shown):
                 self._add_cause(result, shown, kept)
+            if shown.mistake:
+                result.findings.insert(0, Finding(MISTAKE, shown.mistake.text))
             if case.is_hidden:
                 text = "no trace or script of a hidden test is saved without --show-hidden"
                 result.findings += [for_operator(NOTE, text)] if traces or not case.path else []
@@ -373,6 +376,8 @@ class Runner:
     def _deserves_cause(self, test: Case, failed: Attempt) -> bool:
         """Experiments cost runs, so a badly broken submission gets only two causes."""
         if test.is_hidden or failed.case is None or failed.is_unrepeatable:
+            return False
+        if failed.mistake and not failed.mistake.may_need_fault:
             return False
         if self.settings.causes != FIRST_CAUSES:
             return self.settings.causes == ALL_CAUSES

@@ -12,6 +12,7 @@ from ovid_grader.judge import (
     duration,
     failures,
     holds,
+    mistakes,
     power_loss,
     published,
     replay,
@@ -34,6 +35,7 @@ from ovid_grader.judge.findings import (
     Finding,
     notes,
 )
+from ovid_grader.judge.scene import Scene
 from ovid_grader.judge.script_cause import Inquiry
 from ovid_grader.judge.sessions import Sessions
 from ovid_grader.judge.sources import Sources
@@ -229,6 +231,10 @@ class ScriptTester(Tester):
         if attempt.violation and traces_to and not settings.hide_expected and rounds.has_rounds(case.script):
             place = 1 + next(at for at, each in enumerate(attempt.findings) if each.kind == BROKEN_PROMISE)
             attempt.findings[place:place] = rounds.tell(attempt.violation, traces_to)
+        if not attempt.correct and attempt.cause is None:
+            lab, framing = labs.find(self.lab.for_master), settings.framing or self.lab.framing
+            scene = Scene(lab, framing, record.events, finished.outcome.logs, attempt.line)
+            attempt.mistake = mistakes.of_script(scene)
         attempt.published = published.check(settings.model, traces_to)
         attempt.findings += attempt.published.findings if attempt.published else []
         attempt.traces, attempt.is_hurried = traces_to, pace != LAB_PACE

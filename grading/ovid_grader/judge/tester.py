@@ -20,6 +20,7 @@ from ovid_grader.judge.findings import (
     Blame,
     Finding,
 )
+from ovid_grader.judge.mistakes import Mistake
 from ovid_grader.judge.published import Published
 from ovid_grader.judge.replay import Replay
 from ovid_grader.judge.run_folder import RunFolder
@@ -124,6 +125,7 @@ class Attempt:
     credit: float = 0.0  # see `Case.score`
     extra: float = 0.0  # likewise
     may_differ_on_linux: bool = False  # whether virtual time itself may be why it has not passed
+    mistake: Mistake | None = None  # the usual mistake that a failed run shows
 
     @staticmethod
     def stopped(text: str, traces: str | None = None, line: int | None = None) -> Attempt:

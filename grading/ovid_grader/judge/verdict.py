@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
@@ -36,11 +35,6 @@ MACHINE_FAULTS = {report.NO_RELAY, report.NO_VIRTUAL_TIME}
 BLAMELESS = {report.BAD_COMMAND, report.INTERNAL, *report.WARNINGS}
 # The answers that are lists.
 LISTS = ("messages", "alive")
-PYTHON_2 = re.compile(
-    r"Missing parentheses in call to 'print'|name '(?:xrange|raw_input|unicode|long)' is not defined"
-    r"|No module named '(?:Queue|thread|SocketServer|StringIO|ConfigParser)'|bytes-like object is required, not 'str'"
-)
-FRAMED_ANSWER = re.compile(r"Invalid Response: \d+-(?:messages|alive)\b")
 VISIBLE = {" ": "·", "\t": "→", "\r": "␍", "\n": "␤", "\u00a0": "⍽", "\u200b": "⍽", "\ufeff": "⍽"}
 INTERRUPTION = Finding(INTERRUPTED, "the run was interrupted", Blame.ENVIRONMENT)
 
@@ -251,10 +245,6 @@ def explain(expected: str, came: str, record: Record, hide_expected: bool) -> Fi
             text.append(f"  the first difference is at character {position + 1}")
             text += [] if is_space else _difference_of_lists(want, got, record)
         text += is_space
-    if FRAMED_ANSWER.match(got or ""):
-        text.append(
-            "  the answer begins with its length, as in the lab's 2018 edition; use --reply-framing length"
-        )
     return _placed(text, index, stripped, record)
 
 
@@ -391,8 +381,4 @@ def logs(outcome: Outcome) -> list[Finding]:
         if sum(finding.text.count("\n") + 1 for finding in found) > 60:
             found += notes("  (and more servers)")
             break
-    if any(PYTHON_2.search(finding.text) for finding in found):
-        found += notes(
-            "this looks like Python 2 code run by Python 3; put a `python` of version 2 first on the PATH"
-        )
     return found

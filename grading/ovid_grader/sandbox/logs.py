@@ -11,7 +11,7 @@ import re
 import stat
 from collections.abc import Iterator
 
-FIRST_LINES, TRACE_LINES, LAST_LINES = 5, 5, 8
+FIRST_LINES, TRACE_LINES, LAST_LINES = 5, 6, 8
 LINE_BYTES_MAX = 300
 # So much is read of each end; what lies between is only counted.
 PART_BYTES = 1 << 16
@@ -37,7 +37,7 @@ def excerpt(descriptor: int, size: int) -> str:
     wanted = {*range(FIRST_LINES), *range(total - LAST_LINES, total)}
     traces = [number for number, line in lines.items() if TRACE.match(line)]
     if traces:
-        wanted |= set(range(max(traces), max(traces) + TRACE_LINES))
+        wanted |= _of_trace(lines, max(traces))
     shown = []
     before = -1
     for number in sorted(wanted & lines.keys()):
@@ -48,6 +48,18 @@ def excerpt(descriptor: int, size: int) -> str:
         shown.append(_cut(lines[number]))
         before = number
     return "\n".join(shown)
+
+
+def _of_trace(lines: dict[int, bytes], top: int) -> set[int]:
+    """The numbers of a trace's first lines. Python's also has its thread above it, and its reason at its end."""
+    wanted = set(range(top, top + TRACE_LINES))
+    if lines[top].startswith(b"Traceback "):
+        end = top + 1
+        while lines.get(end, b"").startswith(b" "):
+            end += 1
+        wanted |= set(range(max(top, end + 1 - LAST_LINES), end + 1))
+        wanted |= {top - 1} if TRACE.match(lines.get(top - 1, b"")) else set()
+    return wanted
 
 
 def _read(descriptor: int, size: int) -> tuple[dict[int, bytes], int]:

@@ -105,6 +105,10 @@ class Relay:
         elif what == "scan":
             self._scan(self._peers[server])
             return bool(self._peers[server].endpoints)
+        elif what == "sockets":
+            found = self._peers[server].namespace.endpoints()
+            tcp = (each for each in found if each.kind == socket.SOCK_STREAM)
+            return {"listening": sorted(f"{each.address}:{each.port}" for each in tcp)}
         elif what == "died":
             self._died(server)
         elif what == "killed":

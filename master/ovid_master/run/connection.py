@@ -53,6 +53,7 @@ class Connection:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.sock = sock
         self.closed = False
+        self.has_spoken = False  # whether any byte has come
         # Lines that answer nothing, and answers that came too late, for the run to tell about.
         self.rubbish: list[bytes] = []
         self.late: list[Question] = []
@@ -103,6 +104,10 @@ class Connection:
         shown = printable(came[:SHOWN_CHARACTERS_MAX]) + (f" [{more} more characters]" if more > 0 else "")
         return f"\n    the data received {what}: {shown}"
 
+    def unended_head(self) -> str:
+        """The beginning of that answer, for the record."""
+        return decode(bytes(self._unread[:HEAD_BYTES]))
+
     def has_unsent(self) -> bool:
         return bool(self._unsent)
 
@@ -127,6 +132,7 @@ class Connection:
                 if not data:
                     self._end()
                     return
+                self.has_spoken = True
                 if not self.flood:
                     self._unread += data
                     self._take_all()

@@ -63,6 +63,7 @@ class Server:
     port: int
     process: ServerProcess
     host: Host
+    arguments: list[str]
     connection: Connection | None = None
     # Why it cannot be asked any more: the kind of the problem and the words for it.
     lost: tuple[str, str] | None = None
@@ -191,10 +192,10 @@ class Grid:
             reason = f"{error.strerror}: {error.filename}" if isinstance(error, OSError) else str(error)
             self.out.problem(report.NO_START, f"cannot run {launcher.process}: {reason}", server_id)
             return None
-        server = self.servers[server_id] = Server(server_id, port, process, host)
+        server = self.servers[server_id] = Server(server_id, port, process, host, words)
         if self._allowance:  # Answers may list the servers.
             self._allowance.grant(b"")
-        self.out.event("start", server=server_id, text=self.out.text)
+        self.out.event("start", server=server_id, port=port, text=self.out.text)
         capture = self.out.capture
         if capture:
             process.on_output = lambda stream, data: capture.write_bulk(
@@ -268,6 +269,22 @@ class Grid:
         """Reports that a server has ignored the command to crash."""
         text = f"was told to crash but is still alive {SURVIVAL_SECONDS:g} s later"
         self.out.problem(report.SURVIVED, text, server.id)
+
+    def record_state(self, server: Server) -> None:
+        """Follows a problem of a server with the facts from which a grader can name the mistake."""
+        process, connection = server.process, server.connection
+        is_running = process.is_running()
+        self.out.event(
+            report.STATE,
+            server=server.id,
+            arguments=server.arguments,
+            port=server.port,
+            exit=None if is_running else process.status(),
+            has_spoken=connection is not None and connection.has_spoken,
+            unended=connection.unended_head() if connection else "",
+            waits=process.waits(),
+            **(self.network.sockets(server.id) if is_running else {}),
+        )
 
     def _kill(self, server: Server) -> None:
         if server.process.is_reaped:
@@ -395,6 +412,7 @@ class Grid:
         kind, words = server.lost
         if not server.may_end:
             self.out.problem(kind, words, server.id, quoted=server.process.last_errors())
+            self.record_state(server)
 
     def _drain(self, server: Server) -> None:
         if not server.process.drain_errors():

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 
 from ovid_master.run.grid import Grid, Server
 from ovid_master.trace import report
-from ovid_master.virtual_time.stepped_process import SteppedProcess
 
 SERVERS_MAX = 5
 
@@ -16,7 +15,7 @@ def waits(servers: Iterable[Server]) -> str:
     """Lines that say what the threads of the servers wait for, to append to a problem. Empty in real time."""
     lines = []
     for server in list(servers)[:SERVERS_MAX]:
-        counts = Counter(server.process.waits() if isinstance(server.process, SteppedProcess) else [])
+        counts = Counter(server.process.waits())
         lines += [
             f"server {server.id}: {'one thread' if count == 1 else f'each of {count} threads'} {text}"
             for text, count in counts.items()

@@ -208,8 +208,12 @@ class LabRun(BaseRun):
         unended = ""
         if server in self.grid.servers and (connection := self.grid.servers[server].connection) is not None:
             unended = connection.unended()
-        waits = inspection.waits(each for each in self.grid.servers.values() if server in (None, each.id))
+        silent = [each for each in self.grid.servers.values() if server in (None, each.id)]
+        waits = inspection.waits(silent)
         self.out.problem(report.NO_ANSWER, f"{text}; the script ends here{unended}{waits}", server, question)
+        for each in silent:
+            if each.lost is None:
+                self.grid.record_state(each)
         self._forget_questions()
 
     def _question(self, verb: LabVerb, line: int) -> int | None:

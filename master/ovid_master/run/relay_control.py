@@ -82,6 +82,8 @@ class EngineRelay:
         what, server, links = request["what"], request.get("server", 0), self._links.all
         if what == "scan":
             return self._engine.ask("scan", host=server)
+        if what == "sockets":
+            return self._engine.ask_quietly("sockets", host=server)
         if what == "summary":
             return {"links": self._engine.ask_quietly("traffic") or [], "overload": 0}
         if what == "delay":

@@ -156,6 +156,7 @@ class BaseRun:
             )
         server.lost = (report.NO_START, text)
         self.out.problem(report.NO_START, text, server.id, quoted=server.process.last_errors())
+        self.grid.record_state(server)
         inspection.report_failed_calls(self.grid, server)
         self.grid.end(server)  # One that came later would disturb the others at an unknown moment.
         return False
@@ -278,6 +279,7 @@ class Run(BaseRun):
             server.mute = True
             text = f"no answer to `{word}` within {limit:g} s{unended}{inspection.waits([server])}"
             self.out.problem(report.NO_ANSWER, text, server.id, question.line)
+            self.grid.record_state(server)
         elif unended:
             self.out.problem(report.NO_ANSWER, f"no answer to `{word}`{unended}", server.id, question.line)
 

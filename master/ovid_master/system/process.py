@@ -196,6 +196,10 @@ class ServerProcess:
         except ValueError:
             return f"killed by signal {-code}"
 
+    def waits(self) -> list[str]:
+        """What each thread waits for. Only virtual time knows."""
+        return []
+
     def failed(self) -> bool:
         """Whether the leader ended in another way than a `process` that leaves its server in the background."""
         return self._exit_code() not in (None, 0)

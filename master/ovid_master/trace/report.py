@@ -29,6 +29,8 @@ NO_VIRTUAL_TIME, UNSUPPORTED, REFUSED_CALL = "no_virtual_time", "unsupported", "
 WARNINGS = (NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS, OVERLOAD, REFUSED_CALL)
 # With --syscall-log, this event follows the problem of a server that has not started.
 FAILED_CALLS = "failed_calls"
+# What a server was doing when it caused a problem, and its sockets after a run without any traffic between servers.
+STATE, SOCKETS = "state", "sockets"
 # With --line-log, the lines of code that the servers have run.
 LINE_LOG = "line_log"
 # A server has called `breakpoint()` without a terminal, or has had a debugger's agent.

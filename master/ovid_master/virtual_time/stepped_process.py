@@ -74,7 +74,6 @@ class SteppedProcess(ServerProcess):
             self.on_output(ERR, data)
 
     def waits(self) -> list[str]:
-        """What each thread waits for."""
         return [] if self.has_ended else self._engine.ask("waits", host=self.server) or []
 
     def is_running(self) -> bool:

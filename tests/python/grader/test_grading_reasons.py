@@ -9,8 +9,6 @@ import packages  # noqa: F401
 
 from ovid_grader.judge import verdict
 from ovid_grader.judge.verdict import Record
-from ovid_grader.report.reports import render
-from ovid_grader.sandbox.order import Outcome
 
 SCRIPT = """0 start 2 10000
 1 start 2 10001
@@ -118,23 +116,6 @@ class PlaceTest(unittest.TestCase):
                 "master: script line 4: server 1: it has ended",
             ],
         )
-
-
-class FramingTest(unittest.TestCase):
-    def test_answers_of_the_other_edition_are_recognised(self) -> None:
-        came = "Invalid Response: 9-alive 0,1"
-        self.assertIn("--reply-framing length", explain("alive 0,1", came, record(), False)[-1])
-        self.assertNotIn("--reply-framing", "\n".join(explain("alive 0,1", "alive 9-1", record(), False)))
-
-
-class LogsTest(unittest.TestCase):
-    def test_a_program_for_python_2_is_recognised(self) -> None:
-        for error, is_old in (
-            ("NameError: name 'xrange' is not defined", True),
-            ("KeyError: 'xrange'", False),
-        ):
-            said = render(verdict.logs(Outcome(logs={"server-0-1.err": f"Traceback\n{error}"})))
-            self.assertEqual("Python 2" in said, is_old, error)
 
 
 MANY = ",".join(f"m{number}" for number in range(8))

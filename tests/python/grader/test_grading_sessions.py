@@ -100,12 +100,15 @@ class Sessions(WithFolder):
 
     def test_a_failure_is_repeated_in_new_sandboxes(self):
         self.write_test("c", SCRIPTS["c"], "something else")
-        verdicts, sandboxes, _ = self.grade()
+        without_cause = "--shrink-seconds=0"
+        verdicts, sandboxes, _ = self.grade(without_cause)
         self.assertEqual([name for name, verdict in verdicts.items() if "wrong" in verdict], ["c"])
         # Twice for c, and then d, which shows that runs pass again.
         self.assertEqual(sandboxes, ["SANDBOX", "SESSION", *["SANDBOX"] * 3])
         # In a small container, the session has to make room for them.
-        self.assertEqual(self.grade(container_mib=768)[:2], (verdicts, [*sandboxes, "SESSION"]))
+        self.assertEqual(
+            self.grade(without_cause, container_mib=768)[:2], (verdicts, [*sandboxes, "SESSION"])
+        )
 
     def test_the_snapshots_do_not_count_against_a_limit(self):
         ballast = """python3 -c 'open("ballast", "w").write("x" * 30_000_000)'"""

@@ -295,6 +295,9 @@ compose: $(build)
 	# The tests of the stand-in for `docker` expect these answers.
 	tests/systems/compose/with-docker tests/python/programs/docker_session.sh debian-redis
 	tests/systems/compose/with-docker $(python) tests/systems/compose/pull.py $(ovid)
+laptop: private inputs = $(tester) clients/pip tests/systems/laptop.py tests/systems/compose tests/python
+laptop: $(build)
+	tests/systems/laptop.py $(ovid)
 slurm: private inputs = $(tester) .ci/slurm tests/python
 slurm: $(build)
 	OVID_BIN=$(ovid) .ci/slurm python3 tests/python/run.py test_slurm
@@ -347,7 +350,7 @@ first: tools build/release build/tests tools/findings build/arm64 $(addprefix bu
 busy:
 compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) bugs/causes platform/replay seeds/linux simulations \
 	$(call size,$(references) ignored,$(seeded-crates) seeds/root simulations/herd) $(threaded) solutions/hashicorp \
-	cpython/all servers compose $(addprefix python/,$(sweep-files)) $(sampled-tests) $(safe-systems) safe/bank ext4 \
+	cpython/all servers compose laptop $(addprefix python/,$(sweep-files)) $(sampled-tests) $(safe-systems) safe/bank ext4 \
 	slurm
 waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
 background: $(call size,package/msrv lint/arm64 documentation oracle/proto,oracle/raft)

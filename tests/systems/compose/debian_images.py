@@ -41,15 +41,15 @@ DEBIAN_FRONTEND=noninteractive LC_ALL=C chroot root apt-get install -qqy $2 >/de
 """
 
 
-def layers(packages: str) -> list[bytes]:
-    """The layers of an image with these packages, as tar files."""
+def layers(packages: str, afterwards: str = "") -> list[bytes]:
+    """The layers of an image with these packages, as tar files. The script `afterwards` may change `root`."""
     if not shutil.which("mmdebstrap"):
         subprocess.run([CHECKOUT / ".ci/apt", "mmdebstrap"], check=True)
     base = _build(BOOTSTRAP, RELEASE)
     command = ["tar", "--create", "--numeric-owner", "--sort=name", "--exclude=./var/lib/apt/lists/*", "."]
     return [
         subprocess.check_output(command, cwd=folder)
-        for folder in (base, _build(INSTALL, str(base), packages))
+        for folder in (base, _build(INSTALL + afterwards, str(base), packages))
     ]
 
 

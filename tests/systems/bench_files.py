@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what untouched files add to a seed, and the memory that unsynced writes take.
 
-The machine must be idle. docs/results/systems.md has the results.
+The machine must be idle.
 """
 
 import argparse

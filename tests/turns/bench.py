@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how long the store, the chat and Herd hold up their event loops at their documented limits.
 
-It exits with 1 if a row reaches 0.1 CPU seconds. docs/results/turns.md has the results.
+It exits with 1 if a row reaches 0.1 CPU seconds.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the longest turn of three gossip voters with a million keys, for each kind of request.
 
-It exits with 1 if a turn takes 0.1 CPU seconds or there is an election. docs/results/keys.md has the results.
+It exits with 1 if a turn takes 0.1 CPU seconds or there is an election.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 
 Both sides run as an ordinary user in a chroot that has the files of all the shop's images, so the programs and their
 libraries are identical. The CPU time is that of a control group, which leaves out other jobs on the machine.
-It needs root, and the images of debian_images.py. docs/results/compose.md has the results.
+It needs root, and the images of debian_images.py.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ use ovid_overlay::sim::experiments::{
 
 use self::network::{Conditions, Measured};
 
-/// The DHT experiments, in the order in which `docs/results` presents them.
+/// The DHT experiments.
 pub(crate) fn all() -> [&'static dyn Experiment; 2] {
     [&Churn { name: "sessions", hostile: 0 }, &Churn { name: "hostile", hostile: 20 }]
 }

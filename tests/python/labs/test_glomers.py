@@ -36,6 +36,14 @@ RESULTS = {
     "run": {"messages": {"servers_per_operation": 24.5}},
     "workload": {"stable_latencies_ms": {"0.5": 190, "1": 610.5}},
 }
+VALID = {
+    "summary": "valid",
+    "findings": [],
+    "details": "",
+    "results": RESULTS,
+    "replay": None,
+    "trouble": None,
+}
 
 
 class Challenges(WithFolder):
@@ -106,8 +114,7 @@ class SearchRuns(unittest.TestCase):
 
 class Verdicts(unittest.TestCase):
     def judge(self, status, below, **values):
-        result = {"summary": "valid", "findings": [], "details": "", "results": RESULTS, "replay": None}
-        output = json.dumps({**result, **values}).encode()
+        output = json.dumps({**VALID, **values}).encode()
         attempt = judge(Finished(Outcome(status), output, b"", b"", 1.0), below, Limits())
         return attempt.correct, render(attempt.findings).split("\n")
 
@@ -154,9 +161,7 @@ class Graded(InSandbox):
 
     def test_tests_with_equal_arguments_share_a_run(self) -> None:
         program = self.folder / "ovid"
-        results = json.dumps(
-            {"summary": "%s", "findings": [], "details": "", "results": RESULTS, "replay": None}
-        )
+        results = json.dumps({**VALID, "summary": "%s"})
         program.write_text(f"""#!/bin/sh
 [ "$1 $2 $3" = "maelstrom test --bin" ] && [ -x "$4" ] || exit 9
 echo oops >"$8/n1.log"

@@ -143,11 +143,13 @@ class Dockerfiles(WithBuilder):
         write(self.lab, {"lab.json": '{"images": {"work": "."}, "bases": ["course"]}'})
         self.expect(upload, ["correct"], "--builder=docker")
 
-    def test_unpacking_is_stopped_at_the_limits(self):
+    def test_unpacking_is_stopped_at_the_limits_and_by_an_interruption(self):
         endless = write(self.tools, {"ovid": '#!/bin/sh\nseq 99 >>"$XDG_CACHE_HOME/a"; sleep 999'}) / "ovid"
         endless.chmod(0o755)
-        for why, limits in ("timed out", Limits(0.1)), ("need more than", Limits(disk_bytes=1)):
+        cases = {"timed out": Limits(0.1), "need more than": Limits(disk_bytes=1), "interrupted": Limits()}
+        for why, limits in cases.items():
             submission = mock.Mock(stepper=endless, limits=limits, build_settings=[limits])
+            submission.sandboxes.stopping.is_set.return_value = why == "interrupted"
             submission.build_timeout.return_value = BuildFailed("timed out")
             with mock.patch.object(upload_images, "Builder"), self.assertRaisesRegex(BuildFailed, why):
                 upload_images._build({"work": mock.Mock()}, [], submission, "unused", self.folder)

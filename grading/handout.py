@@ -20,7 +20,7 @@ sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
 from ovid_grader.commands import dev_container, handout_contents, handout_version, lab_choice
 from ovid_grader.commands.handout_contents import Contents
 from ovid_grader.commands.lab_choice import CHATROOM
-from ovid_grader.lab import system_lab
+from ovid_grader.lab import maelstrom_lab, system_lab
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.lab.suite_listing import Listing
@@ -71,6 +71,8 @@ def init(folder: Path, name: str | None, language: str | None, is_whole: bool) -
                 f"Wrote the default lab, {CHATROOM}. --lab selects another one: {', '.join(others)}."
             )
     if name not in (CHATROOM, *others) and not os.path.isdir(name):
+        if (whole := name.rpartition("-")[0]) in others and maelstrom_lab.find(name):
+            raise UsageError(f"--lab {name}: a handout has all challenges, so use --lab {whole}")
         raise UsageError(f"--lab {name}: there is no such lab or folder; `ovid lab list` lists the labs")
     lab = lab_choice.find_lab(name, lister=system_lab.no_listing if is_whole else _list_tests)
     contents = handout_contents.whole(lab, language) if is_whole else handout_contents.handout(lab, language)

@@ -196,6 +196,7 @@ fn every_lab_can_be_initialised_and_copied() {
         assert_eq!(tests(&handout, &["grade", "--list"]), tests("", &["grade", "--lab", name, "--list"]));
     }
     scratch.refuses(&["lab", "init", "x", "--lab", "paxis"], &["--lab paxis: there is no such lab"]);
+    scratch.refuses(&["lab", "init", "x", "--lab", "glomers-3b"], &["so use --lab glomers"]);
 }
 
 #[test]

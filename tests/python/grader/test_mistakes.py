@@ -142,6 +142,7 @@ OTHERS = {
         ("self.log.append(message)", "pass"),
     ),
     "deadlock": (ONE, (ALIVE, "self.log_lock.acquire(); self.log_lock.acquire()")),
+    "waits-for-a-queue": (ONE, (ALIVE, "SimpleQueue().get()")),
     "hangs-in-a-handler": (ONE, (ALIVE, "time.sleep(99)")),
     "misses-a-crash": (CRASH, ("del self.peers[peer]", "pass")),
     "stuck-after-a-fault": (
@@ -208,6 +209,7 @@ class Grades(InSandbox):
             with self.subTest(name):
                 self.assertEqual(test["verdict"], "correct" if name == "correct" else "wrong")
                 self.assertNotIn("Mistake", test["explanation"])
+                self.assertEqual("in a deadlock" in test["explanation"], name == "deadlock")
 
     def test_every_report_begins_with_it_unless_the_test_is_hidden(self) -> None:
         for name in ("open", "secret"):
@@ -237,6 +239,9 @@ class Grades(InSandbox):
         node = shutil.copytree(STARTERS / "labs/glomers/python", self.folder / "node")
         for name in ("build", "loop.py"):
             shutil.copy(STARTERS / "python" / name, node)
+        (unwritten,) = self.grade(node, "--lab=glomers-3b", "--virtual-time").values()
+        self.assertIn("no handler for topology", unwritten["explanation"])
+        self.assertNotIn("deadlock", unwritten["explanation"])
         text = (node / "maelstrom.py").read_text()
         for new, pattern in [
             ('file=vars(self).setdefault("out", open(1, "w", closefd=False))', "n0 .* never flushed"),

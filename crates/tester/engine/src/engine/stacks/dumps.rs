@@ -85,6 +85,7 @@ fn of_python(dump: &str, threads: &[Backtrace]) -> Option<Vec<Backtrace>> {
                 }
                 stacks.push(stack);
             }
+            ["idle"] => stacks.last_mut()?.is_blocked = false,
             ["task", name] => stacks.push(Backtrace::new(format!("task `{name}`"), "is suspended")),
             ["frame", place, function] => {
                 let (stack, is_own) = (stacks.last_mut()?, !Frame::is_standard_python(place));

@@ -1,7 +1,8 @@
 """Prints the stacks of all threads and asyncio tasks with their variables, inside a copy of a program.
 
 Each line has fields between tabs: `thread` with an id and a name, `task` with a name, `frame` with a place and
-a function, or `variable` with a text. `cut` says that tasks are left out. The last line is `end`.
+a function, or `variable` with a text. `idle` says that the thread waits for a queue's next item, and `cut` that tasks
+are left out. The last line is `end`.
 
 The other threads are frozen and may hold any lock. So this imports only built-in modules, and calls none of the
 program's methods, not even `__repr__`. It is embedded in a string between triple single quotes.
@@ -58,7 +59,10 @@ class Dump:
             stack = [innermost]
             while caller := stack[-1].f_back:
                 stack.append(caller)
-            self.add_frames(itertools.dropwhile(is_injected, stack))
+            stack = list(itertools.dropwhile(is_injected, stack))
+            if stack and waits_for_an_item(stack[0]):
+                self.add("idle")
+            self.add_frames(stack)
 
     def add_tasks(self) -> None:
         task_class = getattr(sys.modules.get("asyncio"), "Task", None)
@@ -176,6 +180,18 @@ def package_of(kind: type) -> str:
 def is_code(value: object) -> bool:
     kinds = (type, type(sys), type(is_code), type(len))
     return issubclass(type(value), kinds) or package_of(type(value)) in ("typing", "__future__")
+
+
+def waits_for_an_item(frame: "FrameType") -> bool:
+    """`SimpleQueue.get` is written in C like a lock, so only the caller's line tells them apart."""
+    if "get" not in frame.f_code.co_names:
+        return False
+    try:
+        with open(frame.f_code.co_filename, "rb") as file:
+            line = next(itertools.islice(file, (frame.f_lineno or 1) - 1, None), b"").strip()
+    except OSError:
+        return False
+    return b".get" in line and b"acquire" not in line and not line.startswith(b"with ")
 
 
 def is_injected(frame: "FrameType") -> bool:

@@ -27,7 +27,8 @@ impl Results {
     pub fn create(store: &Path, title: &str, shards: u32, redaction: Redaction) -> anyhow::Result<Self> {
         store::remove_abandoned(store);
         store::prune(store, shards.saturating_sub(1) as usize);
-        let (runs, now) = (store.join(title), jiff::Zoned::now().strftime(store::TIME_FORMAT).to_string());
+        let (runs, now) =
+            (store.join(title), jiff::ZonedDateTime::now().strftime(store::TIME_FORMAT).to_string());
         let names = [now.clone()].into_iter().chain((2..u32::MAX).map(|number| format!("{now}-{number}")));
         let lease = Lease::new(&runs, names)
             .with_context(|| format!("cannot create a folder in {}", runs.display()))?;

@@ -25,8 +25,8 @@ pub(crate) fn read(xml: &str) -> anyhow::Result<Reading> {
                 depth += 1;
                 let outcome = outcome_of(&element);
                 is_in_result = outcome.is_some();
-                is_in_output = element.local_name().as_ref() == b"system-out";
-                if element.local_name().as_ref() == b"testcase" {
+                is_in_output = element.local_name().as_ref() == "system-out";
+                if element.local_name().as_ref() == "testcase" {
                     ensure!(case.replace(begin(&element)?).is_none(), "a testcase is inside another");
                 } else if let Some((case, outcome)) = case.as_mut().zip(outcome) {
                     if case.outcome != Outcome::Failed {
@@ -44,14 +44,14 @@ pub(crate) fn read(xml: &str) -> anyhow::Result<Reading> {
                 depth -= 1;
                 (is_in_result, is_in_output) = (false, false);
                 reading.has_ended = depth == 0;
-                if let Some(case) = case.take_if(|_| element.local_name().as_ref() == b"testcase") {
+                if let Some(case) = case.take_if(|_| element.local_name().as_ref() == "testcase") {
                     reading.add(&case.name, case.outcome, &message_of(&case, &std::mem::take(&mut output)));
                 }
             }
-            Event::Text(part) => text = part.decode()?.into_owned(),
-            Event::CData(part) => text = part.decode()?.into_owned(),
+            Event::Text(part) => text = part.into_inner().into_owned(),
+            Event::CData(part) => text = part.into_inner().into_owned(),
             Event::GeneralRef(name) => {
-                text = escape::unescape(&format!("&{};", name.decode()?))?.into_owned();
+                text = escape::unescape(&format!("&{};", name.into_inner()))?.into_owned();
             }
             Event::Eof => break,
             _ => {}
@@ -119,8 +119,8 @@ fn message_of(case: &TestResult, output: &str) -> String {
 /// A test that has passed only when it was repeated has failed.
 fn outcome_of(element: &BytesStart<'_>) -> Option<Outcome> {
     match element.local_name().as_ref() {
-        b"failure" | b"error" | b"flakyFailure" | b"flakyError" => Some(Outcome::Failed),
-        b"skipped" => Some(Outcome::Skipped),
+        "failure" | "error" | "flakyFailure" | "flakyError" => Some(Outcome::Failed),
+        "skipped" => Some(Outcome::Skipped),
         _ => None,
     }
 }

@@ -20,6 +20,7 @@ use ovid_server::reactor::{Credentials, ListenAddresses, Plaintext, Reactor};
 use ovid_server::server::{
     BoxSetup, CONTROL_TOKEN_VARIABLE, LinkSettings, ReplyFraming, Roster, Server, Settings,
 };
+use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::faults::FaultArgs;
 
@@ -284,8 +285,7 @@ fn secret() -> anyhow::Result<Secret> {
 /// Returns cryptographically secure random bytes.
 pub fn random_bytes() -> anyhow::Result<[u8; 32]> {
     let mut bytes = [0; 32];
-    let source = rustls::crypto::ring::default_provider().secure_random;
-    source
+    SystemRandom::new()
         .fill(&mut bytes)
         .map_err(|_| anyhow!("cannot get random bytes for keys from the operating system"))?;
     Ok(bytes)

@@ -334,8 +334,9 @@ struct LogLine {
 /// Formats a message for the terminal. Continuation lines are indented.
 fn shown(LogLine { message, delivery }: &LogLine, zone: &TimeZone) -> String {
     let time = i64::try_from(message.time_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let time = time
-        .map_or_else(String::new, |time| time.to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M").to_string());
+    let time = time.map_or_else(String::new, |time| {
+        time.to_zoned_datetime(zone.clone()).strftime("%Y-%m-%d %H:%M").to_string()
+    });
     let text = printable(&message.text, "\n\t").replace('\n', "\n    ");
     let time = delivery.as_ref().map_or_else(|| time.clone(), |state| format!("{time} [{state}]"));
     if message.is_action {

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 pub(super) struct Active<I> {
     /// The neighbours' ids. Up to five are stored inline, because the `HyParView` paper uses an active view
     /// of that size.
-    peers: SmallVec<[I; 5]>,
+    peers: SmallVec<I, 5>,
     states: Vec<NeighbourState>,
 }
 

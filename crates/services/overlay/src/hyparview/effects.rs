@@ -7,7 +7,7 @@ use super::Effect;
 
 /// Pending effects, in order. The common case of a single effect needs no allocation.
 #[derive(Debug)]
-pub(super) struct Effects<I>(SmallVec<[Effect<I>; 1]>);
+pub(super) struct Effects<I>(SmallVec<Effect<I>, 1>);
 
 impl<I> Default for Effects<I> {
     fn default() -> Self {
@@ -28,7 +28,7 @@ impl<I> Effects<I> {
 
 impl<I> IntoIterator for Effects<I> {
     type Item = Effect<I>;
-    type IntoIter = smallvec::IntoIter<[Effect<I>; 1]>;
+    type IntoIter = smallvec::IntoIter<Effect<I>, 1>;
 
     #[inline]
     fn into_iter(self) -> Self::IntoIter {

@@ -20,7 +20,7 @@ pub(super) struct Shuffling<I> {
     /// Whether a reply is pending. Only a reply to the latest shuffle is accepted.
     awaiting_reply: bool,
     /// The ids sent in the latest shuffle.
-    sent: SmallVec<[I; 7]>,
+    sent: SmallVec<I, 7>,
 }
 
 impl<I> Default for Shuffling<I> {

@@ -107,7 +107,7 @@ fn node(value: &ast::Value<'_>) -> Node {
                 .properties
                 .iter()
                 .map(|property| Member {
-                    at: property.range.start,
+                    at: property.range().start,
                     name: property.name.as_str().to_owned(),
                     node: node(&property.value),
                 })

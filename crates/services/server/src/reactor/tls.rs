@@ -15,6 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::ServerName;
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, Connection, Error, ServerConfig, ServerConnection,
@@ -25,6 +26,15 @@ pub(super) use self::any::AnyCertificate;
 pub use self::renewal::Credentials;
 pub use self::trust::Trust;
 use crate::server::OutQueue;
+
+/// The cryptography of every TLS connection.
+#[expect(
+    deprecated,
+    reason = "post-quantum key exchange needs AWS-LC, a long C build beside ring, which gossip needs"
+)]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
 
 /// One encrypted connection.
 #[derive(Debug)]

@@ -85,7 +85,7 @@ impl Link {
 /// The links of one agent, sorted by peer. Up to seven are stored inline, in one cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct PeerLinks(SmallVec<[(Peer, LinkId); 7]>);
+struct PeerLinks(SmallVec<(Peer, LinkId), 7>);
 
 #[derive(Debug, Default)]
 pub(super) struct Links {
@@ -201,7 +201,7 @@ impl Links {
     pub(super) fn remove(&mut self, id: LinkId) {
         let ends = self.get(id).ends;
         for end in ends {
-            self.of[end.index()].0.retain(|&mut (_, other)| other != id);
+            self.of[end.index()].0.retain_mut(|&mut (_, other)| other != id);
         }
         self.table[id.0 as usize] = None;
         self.free.push(id);

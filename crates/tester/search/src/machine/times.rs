@@ -114,8 +114,9 @@ impl TimeOfDay {
         let mut dates = dates.skip_while(|&date| midnight(date) < earliest).peekable();
         let today = *dates.peek().expect("there is a next day");
         let changes = |zone: &TimeZone, date: Date| {
-            let offset =
-                |time: Time| zone.to_zoned(date.to_datetime(time)).map_or(Offset::UTC, |it| it.offset());
+            let offset = |time: Time| {
+                zone.to_zoned_datetime(date.to_datetime(time)).map_or(Offset::UTC, |it| it.offset())
+            };
             offset(Time::MAX).cmp(&offset(Time::MIN))
         };
         let has_changes = dates.clone().take(366).any(|date| changes(zone, date).is_ne());

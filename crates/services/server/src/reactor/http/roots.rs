@@ -5,7 +5,6 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use ovid_agent::ServerCertificate;
-use rustls::crypto::ring;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::reactor::tls::AnyCertificate;
@@ -19,7 +18,7 @@ pub(crate) fn client_tls(certificate: &ServerCertificate) -> io::Result<ClientCo
     if let Some(config) = made.get() {
         return Ok(config.clone());
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(crate::reactor::tls::provider())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
     let builder = if accepts_any {

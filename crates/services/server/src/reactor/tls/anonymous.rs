@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
@@ -24,7 +23,7 @@ pub(in crate::reactor) struct Anonymous {
 impl Anonymous {
     pub(in crate::reactor) fn generate() -> anyhow::Result<Self> {
         let (certificate, key) = self_signed()?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = super::provider();
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_no_client_auth()

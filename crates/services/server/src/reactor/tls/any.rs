@@ -2,7 +2,7 @@
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
@@ -14,7 +14,7 @@ pub(in crate::reactor) struct AnyCertificate(WebPkiSupportedAlgorithms, Option<R
 
 impl Default for AnyCertificate {
     fn default() -> Self {
-        Self(ring::default_provider().signature_verification_algorithms, None)
+        Self(super::provider().signature_verification_algorithms, None)
     }
 }
 

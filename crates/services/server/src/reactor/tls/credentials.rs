@@ -10,7 +10,6 @@ use anyhow::{Context, bail};
 use ovid_agent::text::Utf8Reader;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -62,7 +61,7 @@ impl Loaded {
         for certificate in authorities {
             authority.add(certificate).context("tls.authority")?;
         }
-        let (authority, provider) = (Arc::new(authority), Arc::new(ring::default_provider()));
+        let (authority, provider) = (Arc::new(authority), super::provider());
         let server = || {
             ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()
         };

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use rustls::crypto::ring;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::AnyCertificate;
@@ -17,7 +16,7 @@ pub struct Trust(Arc<ClientConfig>);
 impl Trust {
     /// Reads the authority's certificate from a PEM file.
     pub fn load(authority: &Path) -> anyhow::Result<Self> {
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(super::provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(authorities(authority)?)
             .with_no_client_auth();

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use ovid_agent::grid::ServerId;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::{Dest, Epoch, Peer, Port};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::config::{AgentId, Entry};
 
@@ -140,11 +140,11 @@ impl Directory {
 
     /// The receivers of a message that the local agent `from` sends to `dest`, or `None` if it has no such
     /// route.
-    pub(super) fn resolve(&self, from: Peer, dest: &Dest) -> Option<SmallVec<[(Peer, Port); 2]>> {
+    pub(super) fn resolve(&self, from: Peer, dest: &Dest) -> Option<SmallVec<(Peer, Port), 2>> {
         match dest {
-            Dest::Peer(peer, port) => Some(smallvec![(*peer, *port)]),
+            Dest::Peer(peer, port) => Some(SmallVec::from([(*peer, *port)])),
             Dest::Route(name) => {
-                self.routes.get(&from)?.get(name.as_ref()).map(|to| SmallVec::from_slice(to))
+                self.routes.get(&from)?.get(name.as_ref()).map(|to| SmallVec::from(to.as_slice()))
             }
         }
     }

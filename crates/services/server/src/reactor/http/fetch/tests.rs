@@ -7,7 +7,6 @@ use http_body_util::Either;
 use hyper::service::service_fn;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -61,7 +60,7 @@ fn self_signed() -> TlsAcceptor {
     let key = KeyPair::generate().expect("a key");
     let params = CertificateParams::new(vec!["example.org".to_owned()]).expect("a name");
     let certificate = params.self_signed(&key).expect("a certificate").der().clone();
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(crate::reactor::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("usual versions")
         .with_no_client_auth()

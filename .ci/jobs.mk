@@ -331,10 +331,10 @@ lint/arm64: tools
 	$(idle) .ci/stepper arm64
 
 # The wheels with their own optimised builds are left to the soak.
-packages = $(addprefix package/,$(call size,git msrv deb wheels,crates tester wheel student))
+packages = $(addprefix package/,$(call size,git deb wheels,crates tester wheel student))
 package/%: private inputs = $(program) .ci/packages .ci/service
 $(packages): package/%: $(build)
-	$(if $(filter msrv,$*),$(idle)) .ci/packages $*
+	.ci/packages $*
 package/service: $(build)
 	.ci/service $(ovid)
 test-tester: tools
@@ -353,6 +353,6 @@ compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) bugs/caus
 	cpython/all servers compose laptop $(addprefix python/,$(sweep-files)) $(sampled-tests) $(safe-systems) safe/bank ext4 \
 	slurm
 waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
-background: $(call size,package/msrv lint/arm64 documentation oracle/proto,oracle/raft)
+background: $(call size,lint/arm64 documentation oracle/proto,oracle/raft)
 alone: $(packages) $(call size,package/service test-tester grade/readme speed netns/homes-in-time,)
 endif

@@ -204,7 +204,7 @@ mod tests {
     fn abouts(command: &clap::Command, path: &str, found: &mut BTreeMap<String, String>) {
         for sub in command.get_subcommands().filter(|sub| sub.get_name() != "help") {
             let path = format!("{path} {}", sub.get_name());
-            let about = sub.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = sub.get_about().map_or_default(ToString::to_string);
             found.insert(path.clone(), about);
             abouts(sub, &path, found);
         }

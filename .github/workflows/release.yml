@@ -10,7 +10,7 @@ permissions:
 
 env:
   # The version with which the tests ran. It overrides the runner's own.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
 
 jobs:
   # Includes `cargo test`.

@@ -142,7 +142,7 @@ impl Place {
         let mut manifests =
             folder.ancestors().filter_map(|above| fs::read_to_string(above.join("Cargo.toml")).ok());
         let Some(root) = manifests.find(|text| text.contains("[workspace")) else { return Self::Alone };
-        let root = Document::parse(&root, Format::Toml).map(|root| root.value().clone()).unwrap_or_default();
+        let root = Document::parse(&root, Format::Toml).map_or_default(|root| root.value().clone());
         let mut members = root["workspace"]["members"]
             .as_array()
             .into_iter()

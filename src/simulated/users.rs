@@ -211,6 +211,6 @@ impl<A: Adapter, N: Agent> Checker<N> for HistoryChecker<A> {
 
     fn undecided(&self) -> Option<String> {
         let verdict = self.verdict.as_ref().filter(|verdict| verdict.validity == Validity::Unknown)?;
-        Some(verdict.findings.first().map(|gap| gap.what.clone()).unwrap_or_default())
+        Some(verdict.findings.first().map_or_default(|gap| gap.what.clone()))
     }
 }

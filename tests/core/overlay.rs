@@ -350,7 +350,7 @@ fn a_dead_server_is_not_dialled_forever() {
     }
     server.ended(links[0], now);
     let mut last_dial = now;
-    while now < Time::ZERO + Duration::from_secs(3 * 3_600) {
+    while now < Time::ZERO + Duration::from_hours(3) {
         while let Some(action) = server.next_action() {
             if let Action::Dial { conn, address } = action {
                 assert_eq!(address, gone.parse().expect("an address"));
@@ -367,7 +367,7 @@ fn a_dead_server_is_not_dialled_forever() {
     }
     let dialled_for = last_dial.since(Time::ZERO);
     assert!(dialled_for > Duration::from_secs(300), "it may be started again: {dialled_for:?}");
-    assert!(dialled_for < Duration::from_secs(1_800), "{dialled_for:?}");
+    assert!(dialled_for < Duration::from_mins(30), "{dialled_for:?}");
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl Process {
     /// Closes standard input, reads the piped outputs to EOF, and waits for the process to exit.
     pub(crate) fn finish(mut self) -> Finished {
         fn read(pipe: Option<impl std::io::Read>) -> String {
-            pipe.map(|pipe| std::io::read_to_string(pipe).expect("UTF-8")).unwrap_or_default()
+            pipe.map_or_default(|pipe| std::io::read_to_string(pipe).expect("UTF-8"))
         }
         drop(self.0.stdin.take());
         let stderr = self.0.stderr.take();

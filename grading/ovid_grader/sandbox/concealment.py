@@ -97,8 +97,8 @@ def ovid_programs() -> list[str]:
 
 
 def _is_build_folder(folder: str) -> bool:
-    """Cargo keeps a second link to each program in `deps`."""
-    return os.path.isdir(os.path.join(folder, "deps"))
+    """Cargo keeps a second link to each program below its folder, at a path that depends on its version."""
+    return os.path.isfile(os.path.join(folder, ".cargo-lock"))
 
 
 def _toolchains(environment: dict[str, str], too_wide: list[str]) -> list[str]:

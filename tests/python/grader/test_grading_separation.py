@@ -207,9 +207,7 @@ class Concealment(WithProbes):
         done = self.grade_steps("0 show os.environ['OVID_BIN'] -> KeyError", env=self.environment)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
-    def test_the_labs_of_a_wheel_that_is_not_on_the_path_are_hidden(self):
-        program = self.write("venv/bin/ovid")
-        self.write("venv/lib/python3.11/site-packages/ovid/checkout/labs/a.output")
+    def hidden_with(self, program):
         code = "from ovid_grader.sandbox import concealment\n"
         code += "print(concealment.plan('/nowhere', [], {'PATH': '/bin'}, False).hidden)"
         environment = {
@@ -217,8 +215,18 @@ class Concealment(WithProbes):
             "OVID_BIN": program,
             "PYTHONPATH": f"{CHECKOUT}/grading",
         }
-        hidden = subprocess.check_output([sys.executable, "-c", code], env=environment, text=True)
-        self.assertIn(f"{self.course}/venv/lib/python3.11/site-packages/ovid'", hidden)
+        return subprocess.check_output([sys.executable, "-c", code], env=environment, text=True)
+
+    def test_the_labs_of_a_wheel_that_is_not_on_the_path_are_hidden(self):
+        program = self.write("venv/bin/ovid")
+        self.write("venv/lib/python3.11/site-packages/ovid/checkout/labs/a.output")
+        self.assertIn(f"{self.course}/venv/lib/python3.11/site-packages/ovid'", self.hidden_with(program))
+
+    def test_the_folder_in_which_cargo_built_the_program_is_hidden(self):
+        project = f"{self.course}/ovid"
+        subprocess.run(["cargo", "new", "--quiet", "--vcs=none", project], check=True)
+        subprocess.run(["cargo", "build", "--quiet", "--target-dir=built"], cwd=project, check=True)
+        self.assertIn(f"{project}/built/debug'", self.hidden_with(f"{project}/built/debug/ovid"))
 
     def test_a_toolchain_in_the_home_folder_stays_visible_through_links(self):
         compiler = self.write("home/sdk/go/bin/go")

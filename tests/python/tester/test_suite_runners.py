@@ -36,7 +36,7 @@ static BOTH: Barrier = Barrier::new(2);
 #[test] fn variables() {
     assert_eq!(env::var("MODE").unwrap() + &env::var("CARGO_PKG_NAME").unwrap(), "testsums");
     assert_eq!(env::current_dir().unwrap().as_os_str(), env::var_os("CARGO_MANIFEST_DIR").unwrap());
-    assert!(env::current_exe().unwrap().parent().unwrap().ends_with("deps"));
+    assert!(env::current_exe().unwrap().ancestors().any(|it| it.ends_with("debug")));
 }
 """
 GO = """package a

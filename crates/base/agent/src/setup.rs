@@ -196,7 +196,7 @@ impl<'a> Setup<'a> {
         self.secret.unwrap_or_else(|| {
             let mut rng = self.rng();
             let mut secret = [0; 32];
-            for chunk in secret.chunks_exact_mut(8) {
+            for chunk in secret.as_chunks_mut::<8>().0 {
                 chunk.copy_from_slice(&rng.number().to_be_bytes());
             }
             secret

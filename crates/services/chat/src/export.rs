@@ -197,7 +197,7 @@ impl ConversationLine {
         conversation: &Conversation,
         first: Sequence,
     ) -> Self {
-        let name = |user: UserId| state.user(user).map(|user| user.name.to_string()).unwrap_or_default();
+        let name = |user: UserId| state.user(user).map_or_default(|user| user.name.to_string());
         let member = |user: UserId| {
             let sees_from = conversation.since(user).map_or(1, |since| since.0 + 1);
             MemberLine {

@@ -256,7 +256,7 @@ impl Agent for Messenger {
         let others = self.interfaces.about();
         let leads = if self.leads { ", leads" } else { "" };
         let quirks = if self.settings.quirks { CLASS_CLIENT_SERVED } else { "" };
-        let archive = self.archive.as_ref().map(Archive::about).unwrap_or_default();
+        let archive = self.archive.as_ref().map_or_default(Archive::about);
         Some(format!("{clients}{others}, {} users{leads}{quirks}{archive}", self.state.users()))
     }
 }

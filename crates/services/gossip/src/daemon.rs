@@ -136,7 +136,7 @@ const DNS_STREAMS: PortId = PortId(2);
 const HTTP: PortId = PortId(4);
 const HTTP_PORTS_MAX: usize = 12;
 /// The HTTP timeout: the maximum duration of a Consul blocking query, plus a margin.
-const HTTP_TIME_MAX: Duration = Duration::from_secs(11 * 60);
+const HTTP_TIME_MAX: Duration = Duration::from_mins(11);
 /// The limit is high because each Consul blocking query holds a connection open.
 const HTTP_CONNECTIONS_MAX: usize = 4096;
 /// How often the stored member addresses are compared with the live members.
@@ -395,7 +395,7 @@ impl Gossip {
 
     /// Persists the changes that the clusters made without a client request.
     fn persist_changes(&mut self, now: Time, out: &mut Outbox<Local>) {
-        let mut values = self.bridge.as_mut().map(GossiperlBridge::take_subscribers).unwrap_or_default();
+        let mut values = self.bridge.as_mut().map_or_default(GossiperlBridge::take_subscribers);
         let (host, mut has_first_peer) = (&self.settings.host, false);
         for overlay in &mut self.overlays {
             has_first_peer |= overlay.take_first_peer();

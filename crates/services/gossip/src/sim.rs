@@ -102,7 +102,7 @@ impl Service for Daemons {
                 "id": JOB,
                 "name": JOB,
                 "status": "warning",
-                "probe": Probe::Ttl { ttl: Duration::from_secs(24 * 3600) },
+                "probe": Probe::Ttl { ttl: Duration::from_hours(24) },
             }],
             "overlays": [{
                 "at": at(peer),

@@ -108,4 +108,4 @@ fn write(path: &Path, text: &str, secret: bool) -> std::io::Result<()> {
     options.write(true).create_new(true).open(path)?.write_all(text.as_bytes())
 }
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);

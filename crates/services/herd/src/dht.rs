@@ -318,4 +318,4 @@ impl Dht {
 const SALT_PURPOSE: u64 = 2;
 /// The lifetime of a record in the group directory. A group stays listed for up to this long if its last
 /// follower goes offline without unlisting it.
-const LISTING_LIFETIME: Duration = Duration::from_secs(1_800);
+const LISTING_LIFETIME: Duration = Duration::from_mins(30);

@@ -117,7 +117,7 @@ impl Client {
         };
         if *channels == "0" {
             let own = self.nick.as_deref().and_then(|nick| service.find(self.conn, nick));
-            for (_, channel) in own.map(|own| service.channels_of(self.conn, &own)).unwrap_or_default() {
+            for (_, channel) in own.map_or_default(|own| service.channels_of(self.conn, &own)) {
                 self.requests.push_back(Request::Part { channel: channel.to_string(), why: None });
             }
             return;

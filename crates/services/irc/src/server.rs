@@ -162,8 +162,7 @@ impl Agent for IrcServer {
             None => "IRC clients cannot connect".to_owned(),
         };
         let scheme = if self.tls { "https" } else { "http" };
-        let page =
-            self.serving.map(|at| format!(", the web client is at {scheme}://{at}")).unwrap_or_default();
+        let page = self.serving.map_or_default(|at| format!(", the web client is at {scheme}://{at}"));
         Some(format!("{irc}{page}"))
     }
 }

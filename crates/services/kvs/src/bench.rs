@@ -110,4 +110,4 @@ fn moves(store: &mut Store, mib: u64, report: &mut Report) -> anyhow::Result<()>
 const PUTS_PER_ROUND: u64 = 200;
 const VALUE_BYTES: usize = 100;
 const MOVED_VALUE_BYTES: usize = 4096;
-const MOVE_TIMEOUT: Duration = Duration::from_secs(900);
+const MOVE_TIMEOUT: Duration = Duration::from_mins(15);

@@ -338,7 +338,7 @@ impl Agent for Ledger {
     }
 
     fn take_rows(&mut self) -> Vec<Row> {
-        self.rows.as_mut().map(std::mem::take).unwrap_or_default()
+        self.rows.as_mut().map_or_default(std::mem::take)
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

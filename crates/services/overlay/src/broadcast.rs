@@ -294,7 +294,7 @@ fn push<I>(queue: &mut VecDeque<OverlayEvent<I>>, event: OverlayEvent<I>, counts
 /// An offset added to every timestamp, so that times before this process started can be represented. Such
 /// times occur because messages and server table entries from other nodes may be older than this process. The
 /// offset exceeds any age that can be encoded.
-pub(super) const TIME_OFFSET: Duration = Duration::from_secs(50 * 24 * 60 * 60);
+pub(super) const TIME_OFFSET: Duration = Duration::from_hours(50 * 24);
 
 /// The maximum number of queued events.
 const EVENTS_MAX: usize = 65_536;

@@ -214,8 +214,7 @@ impl Assertion {
             "is false"
         };
         let file = self.location["file"].as_str().filter(|file| !file.is_empty());
-        let place =
-            file.map(|file| format!(", at {file}:{}", self.location["begin_line"])).unwrap_or_default();
+        let place = file.map_or_default(|file| format!(", at {file}:{}", self.location["begin_line"]));
         let has_details = !self.details.is_null() && self.details.as_object().is_none_or(|it| !it.is_empty());
         let details = if has_details {
             format!("\n    | {}", clipped(&self.details.to_string()))

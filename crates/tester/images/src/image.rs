@@ -290,7 +290,7 @@ fn find_saved(archives: &[Archive], name: &str) -> anyhow::Result<Option<Image>>
     let named = |name: &String| -> Vec<_> {
         entries(archives).filter(|(_, it)| it.names.contains(name) || it.id == *name).collect()
     };
-    let mut matches = digest.as_ref().map(named).unwrap_or_default();
+    let mut matches = digest.as_ref().map_or_default(named);
     if matches.is_empty() {
         matches = named(&tagged);
         if digest.is_some() && !matches.is_empty() {

@@ -111,9 +111,7 @@ impl Message {
     /// Parses the complete body. The result is empty if a field that [`read_head`] skips cannot be
     /// represented, such as the number `1e999`.
     pub fn body(&self) -> Body {
-        serde_json::from_slice(&self.line)
-            .map(|envelope: Envelope<'_, Body>| envelope.body)
-            .unwrap_or_default()
+        serde_json::from_slice(&self.line).map_or_default(|envelope: Envelope<'_, Body>| envelope.body)
     }
 
     /// The raw text of the body, truncated for display in a trace.

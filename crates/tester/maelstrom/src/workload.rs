@@ -405,10 +405,7 @@ impl<W: Workload> Load for Recorder<W> {
     }
 
     fn describe(&self, operation: usize) -> String {
-        self.history
-            .get(operation)
-            .map(|one| format!("op {operation:<5} {}", describe(one)))
-            .unwrap_or_default()
+        self.history.get(operation).map_or_default(|one| format!("op {operation:<5} {}", describe(one)))
     }
 }
 

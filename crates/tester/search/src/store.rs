@@ -157,7 +157,7 @@ const IGNORE: &str = ".gitignore";
 /// For the earlier results together, as in the grader's `ovid-runs`.
 const RESULTS_MAX: usize = 10;
 const RESULT_BYTES_MAX: u64 = 200 << 20;
-const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
+const IDLE_MAX: Duration = Duration::from_hours(24);
 const SETTLING: Duration = Duration::from_secs(600);
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ fn with_session<T>(
     work: impl Fn(&Session<'_, Model>) -> T,
 ) -> T {
     let (store, stop) = (tempfile::tempdir().unwrap(), Arc::default());
-    let shrink_limit = Duration::from_secs(360_000);
+    let shrink_limit = Duration::from_hours(100);
     let settings =
         Settings { jobs: jobs.try_into().ok(), time_limit_s: 10, shrink_limit, ..Settings::default() };
     let model = Model { choices, fails, cases: Mutex::default() };

@@ -176,11 +176,11 @@ impl Channels {
     }
 
     pub(crate) fn take_news(&mut self, program: u64) -> Vec<(Id, News)> {
-        self.inboxes.get_mut(&program).map(|it| it.news.take()).unwrap_or_default()
+        self.inboxes.get_mut(&program).map_or_default(|it| it.news.take())
     }
 
     pub(crate) fn take_signals(&mut self, program: u64) -> Vec<(Mode, Cause)> {
-        self.inboxes.get_mut(&program).map(|it| it.signals.take()).unwrap_or_default()
+        self.inboxes.get_mut(&program).map_or_default(|it| it.signals.take())
     }
 
     /// The programs whose channels have had a wake since the last call.

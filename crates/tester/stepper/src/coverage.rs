@@ -83,7 +83,7 @@ impl Coverage {
     /// The files and numbers of the lines that have been listed since the last call, in order.
     pub fn take_line_log(&self) -> Vec<(Arc<str>, u32)> {
         let mut table = self.lock();
-        let line_log = table.line_log.as_mut().map(std::mem::take).unwrap_or_default();
+        let line_log = table.line_log.as_mut().map_or_default(std::mem::take);
         line_log.into_iter().map(|LineId(id)| table.names[id as usize].clone()).collect()
     }
 

@@ -161,7 +161,7 @@ impl Package {
                 self.print(line);
             } else if self.outputs.contains_key(name) || outcome == Outcome::Failed && !is_indented {
                 self.reading.end_span(name, self.line);
-                let output = self.outputs.get_mut(name).map(std::mem::take).unwrap_or_default();
+                let output = self.outputs.get_mut(name).map_or_default(std::mem::take);
                 self.reading.add(name, outcome, &output.text());
             }
         } else if self.reading.unfinished.is_empty() && (line.ends_with("PASS") || line == "FAIL") {

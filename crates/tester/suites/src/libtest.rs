@@ -141,7 +141,7 @@ impl Binary<'_> {
     fn results(&self) -> Reading {
         let Self { count, totals, failures, .. } = self;
         let mut reading = Reading { has_ended: totals.is_some(), ..Reading::default() };
-        let output = |name: &str| self.outputs.get(name).map(Tail::text).unwrap_or_default();
+        let output = |name: &str| self.outputs.get(name).map_or_default(Tail::text);
         for Started { name, why_ignored, has_ok, has_failed } in &self.started {
             if failures.contains(name) || totals.is_none() && *has_failed {
                 reading.add(name, Outcome::Failed, &output(name));

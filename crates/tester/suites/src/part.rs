@@ -384,7 +384,7 @@ impl Part {
         if is_explained && reading.error.is_none() {
             return None;
         }
-        let error = reading.error.as_ref().map(|error| format!(". {error}")).unwrap_or_default();
+        let error = reading.error.as_ref().map_or_default(|error| format!(". {error}"));
         let noun = if suite.is_implied { "command" } else { "suite" };
         let (waits, output) = (reading.describe_waits(ending), ending.output.replace(go::MARK, ""));
         let text = format!("The {noun} `{}` gave {}{error}{waits}{output}", self.title, ending.how);
@@ -433,11 +433,7 @@ fn first_written(outputs: &impl Outputs, paths: &[PathBuf]) -> io::Result<Option
 /// A command as a test, which has failed if there is a reason `why`.
 fn single_test(name: &str, why: Option<String>, ending: &Ending) -> TestResult {
     let outcome = if why.is_some() { Outcome::Failed } else { Outcome::Passed };
-    TestResult::new(
-        name.to_owned(),
-        outcome,
-        why.map(|why| why + &ending.unquoted_output()).unwrap_or_default(),
-    )
+    TestResult::new(name.to_owned(), outcome, why.map_or_default(|why| why + &ending.unquoted_output()))
 }
 
 fn explain_silence(part: &Part, reading: &Reading, suite: &Suite) -> String {

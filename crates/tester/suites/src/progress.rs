@@ -72,7 +72,7 @@ impl Progress {
         } else {
             Some("The suite ran no tests.".to_owned())
         };
-        let cause = self.isolation.map(|text| format!("\n{text}")).unwrap_or_default();
+        let cause = self.isolation.map_or_default(|text| format!("\n{text}"));
         let gap = gap.map(|gap| gap + &cause);
         (self.results.tests, self.doubt.or(gap))
     }

@@ -30,7 +30,7 @@ pub(crate) struct Template {
 impl Slot {
     pub(crate) fn flags(&self, shuffle: Option<u64>, tests: &[String]) -> String {
         match self {
-            Self::Shuffle(text) => shuffle.map(|it| text.replace(SEED, &it.to_string())).unwrap_or_default(),
+            Self::Shuffle(text) => shuffle.map_or_default(|it| text.replace(SEED, &it.to_string())),
             _ if tests.is_empty() || tests.iter().map(String::len).sum::<usize>() > NAMES_BYTES_MAX => {
                 String::new()
             }
@@ -55,7 +55,7 @@ pub(crate) fn settings(suite: &Suite, chosen: &[String]) -> String {
         (false, true) => "plain",
         (false, false) => "file",
     };
-    let head = [kind.to_owned(), suite.shuffle.map(|it| it.to_string()).unwrap_or_default()];
+    let head = [kind.to_owned(), suite.shuffle.map_or_default(|it| it.to_string())];
     [&head, chosen].concat().join("\0")
 }
 

@@ -185,7 +185,7 @@ fn a_name_stands_for_all_its_parameters() {
 #[test]
 fn only_a_plain_suite_gets_another_order() {
     let line = |suite: &Suite, tests: &[String]| {
-        suite.arranged(Some(7), tests).map(|it| it.parts()[0].command().text.clone()).unwrap_or_default()
+        suite.arranged(Some(7), tests).map_or_default(|it| it.parts()[0].command().text.clone())
     };
     let chosen = ["TestA".to_owned()];
     let go = "true && go test";

@@ -152,8 +152,8 @@ fn whole_lines(tail: &str) -> impl Iterator<Item = &str> {
 
 /// A silent runner gets the time of so many tests.
 const SILENT_TESTS: u32 = 8;
-const SILENCE_MIN: Duration = Duration::from_secs(2 * 3600);
-const TOTAL_MIN: Duration = Duration::from_secs(6 * 3600);
+const SILENCE_MIN: Duration = Duration::from_hours(2);
+const TOTAL_MIN: Duration = Duration::from_hours(6);
 const PUNCTUAL_CHECKS: usize = 64;
 const LONG_TAIL_LINES: usize = 2;
 

@@ -21,7 +21,7 @@ pub(crate) fn init(files: &[(&str, &[u8])], name: Option<&str>, file: &Path) -> 
         .and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes()))
         .with_context(|| format!("cannot write {}", file.display()))?;
     let name = quoted(&file.to_string_lossy());
-    let suite = suite.map(|command| format!(", with the suite `{command}`")).unwrap_or_default();
+    let suite = suite.map_or_default(|command| format!(", with the suite `{command}`"));
     Ok(print_result(&format!("Wrote {name}{suite}. Build or pull the images, and run:\n  ovid test {name}"))?)
 }
 

@@ -26,7 +26,7 @@ pub(crate) fn print() -> anyhow::Result<()> {
 fn outline(root: Item<'_>) -> Value {
     let keys = |path| entries(root, path).iter().map(|item| item.key).collect::<Vec<_>>();
     let pair = |item: Item<'_>| (item.key.to_owned(), texts(item).join(" "));
-    let list = |key| find(root, &[key]).map(texts).unwrap_or_default();
+    let list = |key| find(root, &[key]).map_or_default(texts);
     let test = entries(root, &["test"]).into_iter().filter(|item| item.key != "cases");
     let cases: Vec<_> = entries(root, &["test", "cases"]).into_iter().map(pair).collect();
     let with_runners: Vec<_> =

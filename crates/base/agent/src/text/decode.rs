@@ -48,7 +48,7 @@ fn described(byte: u8) -> String {
         _ => Some(char::from(byte)),
     };
     let hint = meant.filter(|meant| !meant.is_control() && *meant != '\u{ad}');
-    let hint = hint.map(|meant| format!(" ({meant} in Windows-1252)")).unwrap_or_default();
+    let hint = hint.map_or_default(|meant| format!(" ({meant} in Windows-1252)"));
     format!("the byte \\x{byte:02x}{hint}, which is not UTF-8")
 }
 
@@ -118,7 +118,7 @@ impl<R: Read> Utf8Reader<R> {
     }
 
     fn decode_utf16(&mut self, unit: fn([u8; 2]) -> u16, is_last: bool) -> String {
-        let mut units: Vec<u16> = self.raw.chunks_exact(2).map(|bytes| unit([bytes[0], bytes[1]])).collect();
+        let mut units: Vec<u16> = self.raw.as_chunks().0.iter().copied().map(unit).collect();
         if !is_last {
             // Hold back a trailing high surrogate until the rest of the pair arrives.
             units.pop_if(|last| (0xd800..0xdc00).contains(last));

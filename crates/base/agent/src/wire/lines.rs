@@ -213,7 +213,7 @@ mod tests {
         ) {
             let stream: Vec<u8> = lengths
                 .iter()
-                .flat_map(|length| std::iter::repeat_n(b'x', *length).chain([b'\n']))
+                .flat_map(|length| std::iter::repeat_n(b'x', *length).chain(*b"\n"))
                 .collect();
             let reads: Vec<&[u8]> = stream.chunks(read_bytes).collect();
             let (lines, too_long) = lines_of(&reads, 16);

@@ -214,7 +214,7 @@ pub(super) fn conversations_request() -> Route {
 
 /// Whether the response lists at least one conversation and none has unread messages.
 pub(super) fn all_is_read(route: &Route) -> bool {
-    let entries = route.conversations.as_ref().map(|all| all.entries.as_slice()).unwrap_or_default();
+    let entries = route.conversations.as_ref().map_or_default(|all| all.entries.as_slice());
     !entries.is_empty() && entries.iter().all(|entry| entry.read == entry.last)
 }
 

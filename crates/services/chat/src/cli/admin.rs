@@ -145,7 +145,7 @@ fn users(server: &mut Server) -> anyhow::Result<Vec<String>> {
         let Some(last) = users.last() else { return Ok(lines) };
         first = last.id + 1;
         lines.extend(users.into_iter().map(|UserStatus { name, is_banned, home, .. }| {
-            let home = home.map(|home| format!("\tguest from {home}")).unwrap_or_default();
+            let home = home.map_or_default(|home| format!("\tguest from {home}"));
             format!("{name}{}{home}", if is_banned { "\tbanned" } else { "" })
         }));
     }

@@ -294,7 +294,7 @@ impl GossiperlBridge {
 
     /// The addresses of an overlay's other live members.
     pub(super) fn live_members(&self, overlay: &str) -> Vec<SocketAddr> {
-        self.views.get(overlay).map(View::live_members).unwrap_or_default()
+        self.views.get(overlay).map_or_default(View::live_members)
     }
 
     /// Handles an HTTP request for a gossiperl overlay.

@@ -120,8 +120,8 @@ impl ClusterSettings {
             moves: true,
             probe_interval: Duration::from_secs(1),
             suspicion: Duration::from_secs(1),
-            keep_failed: Duration::from_secs(72 * 3600),
-            keep_left: Duration::from_secs(96 * 3600),
+            keep_failed: Duration::from_hours(72),
+            keep_left: Duration::from_hours(96),
         }
     }
 

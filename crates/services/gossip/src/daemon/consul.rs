@@ -276,7 +276,7 @@ fn index_of(directory: &Directory, topic: &Topic, request: &HttpRequest) -> u64 
 /// The address to report as Consul's Raft leader, which is this member's own. A cluster without voters has no
 /// leader, but clients ask for one to check that their Consul agent is ready.
 fn leader(directory: &Directory) -> String {
-    directory.member(directory.own()).map(|member| member.address.to_string()).unwrap_or_default()
+    directory.member(directory.own()).map_or_default(|member| member.address.to_string())
 }
 
 fn peers(directory: &Directory) -> Vec<String> {

@@ -90,8 +90,7 @@ impl Coordinate {
 
     /// Returns `None` if a value is out of range or not a number.
     pub(crate) fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
-        let mut values =
-            bytes.chunks_exact(4).map(|part| f32::from_be_bytes(part.try_into().expect("four bytes")));
+        let mut values = bytes.as_chunks().0.iter().copied().map(f32::from_be_bytes);
         let mut next = || values.next().filter(|value| value.abs() <= SECONDS_MAX);
         let mut position = [0.0; DIMENSIONS];
         for value in &mut position {

@@ -301,7 +301,7 @@ fn with_newline(payload: &Bytes) -> Bytes {
 fn line_of(member: &Member) -> String {
     let clean = |text: &str| text.replace('\t', "\\t").replace('\n', "\\n");
     let tags: Vec<String> = member.tags.iter().map(|(tag, value)| format!("{tag}={value}")).collect();
-    let role = member.tags.get("role").map(|role| clean(role)).unwrap_or_default();
+    let role = member.tags.get("role").map_or_default(|role| clean(role));
     let mut line = clean(&member.name);
     let _ = writeln!(line, "\t{}\t{role}\t{}", member.address.ip(), clean(&tags.join(",")));
     line

@@ -165,7 +165,7 @@ pub(crate) fn maintenance_id(service: &str) -> String {
 }
 
 /// The placeholder probe for maintenance and alias checks, whose status the daemon sets directly.
-pub(crate) const NEVER_EXPIRES: Probe = Probe::Ttl { ttl: Duration::from_secs(100 * 365 * 24 * 3600) };
+pub(crate) const NEVER_EXPIRES: Probe = Probe::Ttl { ttl: Duration::from_hours(100 * 365 * 24) };
 
 /// How a check determines its status. An interval below one second is rounded up to one second. A timeout of
 /// 0 selects the default: 30 s for scripts and 10 s otherwise.

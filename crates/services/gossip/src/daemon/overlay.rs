@@ -304,7 +304,7 @@ impl Overlay {
 impl Overlay {
     /// Publishes this member's network coordinate if it has moved far enough.
     fn publish_coordinate(&mut self, now: Time) {
-        let position = self.cluster.member(self.cluster.own()).map(|own| own.coordinate).unwrap_or_default();
+        let position = self.cluster.member(self.cluster.own()).map_or_default(|own| own.coordinate);
         let is_due = self.coordinate_published_at.is_none_or(|at| now.since(at) >= COORDINATE_INTERVAL);
         if is_due && position.has_left(&self.published_coordinate, MOVED_SECONDS) {
             (self.published_coordinate, self.coordinate_published_at) = (position, Some(now));

@@ -235,7 +235,7 @@ impl OverlaySettings {
     /// The storage key under which the cluster's keyring is persisted. It includes the fingerprint of the
     /// configured encryption key, so configuring a different one starts a new keyring.
     pub(super) fn keys_key(&self) -> String {
-        let configured = Key::read(self.key.expose()).map(|key| key.fingerprint()).unwrap_or_default();
+        let configured = Key::read(self.key.expose()).map_or_default(|key| key.fingerprint());
         format!("keys/{}/{configured}", self.name)
     }
 

@@ -62,7 +62,7 @@ impl Storage {
     }
 
     pub(super) fn take_rows(&mut self) -> Vec<Row> {
-        let changed = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
+        let changed = self.changed.as_mut().map_or_default(std::mem::take);
         let row = |key: String| Row { value: self.values.get(&key).cloned(), key: key.into() };
         changed.into_iter().map(row).collect()
     }

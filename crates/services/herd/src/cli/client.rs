@@ -186,7 +186,7 @@ pub(super) fn leave(LeaveArgs { group: args, force }: &LeaveArgs) -> anyhow::Res
 }
 
 pub(super) fn invite(args: &InviteArgs) -> anyhow::Result<()> {
-    let limit = |name, limit: Option<u32>| limit.map(|limit| format!(" {name} {limit}")).unwrap_or_default();
+    let limit = |name, limit: Option<u32>| limit.map_or_default(|limit| format!(" {name} {limit}"));
     let line =
         format!("invite {}{}{}", args.group.group, limit("uses", args.uses), limit("minutes", args.minutes));
     show_done(args.group.node.send(&line)?)
@@ -300,7 +300,7 @@ pub(super) fn who(args: &WhoArgs, verb: &str) -> anyhow::Result<()> {
         let role = if person.role == "member" { "" } else { &person.role };
         let away = match person.away.as_deref() {
             Some(state @ (OFFLINE | LEFT)) if verb == "members" => state.to_owned(),
-            away => away.map(|away| format!("away: {away}")).unwrap_or_default(),
+            away => away.map_or_default(|away| format!("away: {away}")),
         };
         vec![person.name.clone(), role.to_owned(), away]
     };

@@ -130,7 +130,7 @@ impl fmt::Display for Id {
 mod tests {
     use proptest::prelude::*;
 
-    use super::*;
+    use super::{Rng, *};
 
     fn id(high: u128, low: u128) -> Id {
         Id { high, low }
@@ -154,7 +154,7 @@ mod tests {
         #[test]
         fn a_random_id_has_exactly_the_requested_common_prefix(id in any::<[u8; 32]>(), bits in 0..Id::BITS, seed in any::<u64>()) {
             let id = Id::new(id);
-            prop_assert_eq!(id.common_bits(id.random_with_prefix(bits, &mut ovid_agent::rng::Rng::new(seed))), bits);
+            prop_assert_eq!(id.common_bits(id.random_with_prefix(bits, &mut Rng::new(seed))), bits);
         }
     }
 

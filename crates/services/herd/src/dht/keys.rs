@@ -160,7 +160,7 @@ fn word(bytes: &[u8]) -> u64 {
 /// Expands a number into `LEN` pseudorandom bytes.
 fn spread<const LEN: usize>(number: u64) -> [u8; LEN] {
     let (mut bytes, mut state) = ([0; LEN], number);
-    for chunk in bytes.chunks_exact_mut(8) {
+    for chunk in bytes.as_chunks_mut::<8>().0 {
         state = scramble(state.wrapping_add(ovid_agent::hash::GOLDEN_RATIO));
         chunk.copy_from_slice(&state.to_be_bytes());
     }

@@ -56,7 +56,7 @@ const BOOTSTRAP_FANOUT: usize = 3;
 const FILL_INTERVAL: Duration = Duration::from_secs(15);
 /// The delay from joining to the first neighbour refresh. Later ones follow at `REFRESH_INTERVAL`.
 const REFRESH_FIRST: Duration = Duration::from_secs(60);
-const REFRESH_INTERVAL: Duration = Duration::from_secs(900);
+const REFRESH_INTERVAL: Duration = Duration::from_mins(15);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
 /// How many nodes from the buckets' replacement caches are pinged per second. Those that respond can become
 /// contacts.

@@ -93,8 +93,7 @@ impl Dht {
 
     fn change_publication(&mut self, now: Time, key_slot: (Id, u8), value: Bytes, lifetime: Duration) {
         let former = self.publications.remove(&key_slot);
-        let (published_ms, holders) =
-            former.map(|former| (former.published_ms, former.holders)).unwrap_or_default();
+        let (published_ms, holders) = former.map_or_default(|former| (former.published_ms, former.holders));
         let (state, interval) = (State::Due(now), INTERVAL_FIRST.min(lifetime / 3));
         self.publications
             .insert(key_slot, Publication { value, lifetime, published_ms, state, interval, holders });

@@ -33,7 +33,7 @@ pub(crate) const VALUE_BYTES_MAX: usize = 512;
 /// How many values a publisher can have under one key.
 pub(crate) const SLOTS: u8 = 8;
 /// The maximum lifetime of a record.
-pub(crate) const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const LIFETIME_MAX: Duration = Duration::from_hours(24);
 /// The tolerated clock skew between nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
 

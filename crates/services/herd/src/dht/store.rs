@@ -206,9 +206,8 @@ impl Store {
     }
 
     fn rank(&self, record: &Record) -> u64 {
-        let words = record.publisher.0.chunks_exact(8);
-        let number = |chunk: &[u8]| u64::from_be_bytes(chunk.try_into().expect("8 bytes"));
-        words.fold(scramble(self.salt ^ u64::from(record.slot)), |hash, chunk| scramble(hash ^ number(chunk)))
+        let words = record.publisher.0.as_chunks().0.iter().copied().map(u64::from_be_bytes);
+        words.fold(scramble(self.salt ^ u64::from(record.slot)), |hash, word| scramble(hash ^ word))
     }
 }
 

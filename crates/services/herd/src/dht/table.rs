@@ -65,7 +65,7 @@ pub(super) enum Admission {
 
 /// The bounds on the interval between two pings to a contact.
 const CHECK_MIN: Duration = Duration::from_secs(25);
-const CHECK_MAX: Duration = Duration::from_secs(900);
+const CHECK_MAX: Duration = Duration::from_mins(15);
 /// The base of the exponential backoff. The first retry waits twice this long.
 const RETRY_BACKOFF: Duration = Duration::from_secs(4);
 /// A contact is dropped after this many consecutive timeouts, even if it has no replacement.

@@ -376,4 +376,4 @@ impl Me {
 
 const EXPIRE_PERIOD: Duration = Duration::from_secs(5);
 /// How often a node without neighbours announces its presence and expires old state.
-const PERIOD_ALONE: Duration = Duration::from_secs(1_800);
+const PERIOD_ALONE: Duration = Duration::from_mins(30);

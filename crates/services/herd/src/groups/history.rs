@@ -38,7 +38,7 @@ pub(crate) struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { messages: 10_000, bytes: 8 << 20, age: Duration::from_secs(30 * 86_400) }
+        Self { messages: 10_000, bytes: 8 << 20, age: Duration::from_hours(30 * 24) }
     }
 }
 
@@ -514,8 +514,7 @@ impl History {
 }
 
 fn fingerprint_of(id: MessageId) -> u64 {
-    let mut words =
-        id.stream.author.0.chunks_exact(8).map(|word| u64::from_be_bytes(word.try_into().expect("8 bytes")));
+    let mut words = id.stream.author.0.as_chunks().0.iter().copied().map(u64::from_be_bytes);
     let author = words.by_ref().fold(0, |hash, word| scramble(hash ^ word));
     scramble(scramble(author ^ id.stream.start).rotate_left(7) ^ id.number)
 }

@@ -85,7 +85,7 @@ impl Stored {
     }
 
     pub(crate) fn take_rows(&mut self) -> Vec<Row> {
-        let changed = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
+        let changed = self.changed.as_mut().map_or_default(std::mem::take);
         changed.into_iter().map(|(name, value)| Row { key: name.into(), value }).collect()
     }
 

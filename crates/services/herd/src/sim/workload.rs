@@ -60,7 +60,7 @@ impl<A> People<A> {
             (Some(_), Some(invitation)) if kind < 5 => format!("follow {invitation}"),
             (Some(_), Some(invitation)) if kind < 12 => format!("to {key} {invitation}"),
             (Some(den), _) => {
-                let members = node.find_group(den).map(|id| node.members(id)).unwrap_or_default();
+                let members = node.find_group(den).map_or_default(|id| node.members(id));
                 let members: Vec<PersonId> = members.iter().map(|member| member.person).collect();
                 let member = rng.pick(&members).unwrap_or(&key);
                 match kind {

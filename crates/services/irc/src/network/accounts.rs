@@ -88,7 +88,7 @@ impl Network {
             return Progress::Done;
         }
         let mut salt = [0; 16];
-        for chunk in salt.chunks_exact_mut(8) {
+        for chunk in salt.as_chunks_mut::<8>().0 {
             chunk.copy_from_slice(&self.rng.number().to_le_bytes());
         }
         let work = Work::HashPassword { password, salt, cost: self.cost };

@@ -213,9 +213,8 @@ fn a_message_that_was_given_to_two_servers_is_shown_once() {
 #[test]
 fn duelling_leaders_do_not_livelock() {
     let mut group = Group::of(3);
-    for id in 0..3 {
-        let mut out = Outbox::default();
-        group.servers[id].submit(chat(&id.to_string()), &mut out);
+    for (id, server) in group.servers.iter_mut().enumerate() {
+        server.submit(chat(&id.to_string()), &mut Outbox::default());
     }
     assert_eq!(group.wait().len(), 3);
     let log = group.log(0);

@@ -161,7 +161,7 @@ pub(super) fn outcome(result: &Result<(), ChangeError>) -> String {
         Err(ChangeError::Refused(_)) => "refused",
         Err(ChangeError::TimedOut(_)) => "timed-out",
     };
-    let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    let error = result.as_ref().err().map_or_default(ToString::to_string);
     format!("error {word} {error}")
 }
 

@@ -212,7 +212,7 @@ impl Checker<Member> for Connected {
         let Some((first, _)) = living(world).next() else { return Ok(()) };
         let (mut reached, mut next) = (SortedSet::from([first]), vec![first]);
         while let Some(peer) = next.pop() {
-            let neighbours = world.agent(peer).map(Member::active).unwrap_or_default();
+            let neighbours = world.agent(peer).map_or_default(Member::active);
             next.extend(neighbours.into_iter().filter(|other| reached.insert(*other)));
         }
         match living(world).find(|(peer, _)| !reached.contains(peer)) {

@@ -147,7 +147,7 @@ impl Service for Overlay {
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess = Duration::from_micros(250);
         }
-        settings.distance = Some(DISTANCE).filter(|_| !self.optimise_period.is_zero());
+        settings.distance = (!self.optimise_period.is_zero()).then_some(DISTANCE);
         settings
     }
 

@@ -51,7 +51,7 @@ fn link_cost_us(optimise_period: Duration) -> u128 {
     let mut world = World::new(Settings { distance: Some(DISTANCE), ..overlay.settings(&plan) });
     overlay.build(&mut world, &plan);
     world.run_until(Time::since_start(Duration::from_secs(60)));
-    let active = |peer| world.agent(peer).map(Member::active).unwrap_or_default();
+    let active = |peer| world.agent(peer).map_or_default(Member::active);
     let links = world.peers().flat_map(|peer| active(peer).into_iter().map(move |other| (peer, other)));
     let costs: Vec<u128> =
         links.map(|(one, other)| world.settings().distance(one, other).as_micros()).collect();

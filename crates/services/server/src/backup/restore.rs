@@ -100,9 +100,7 @@ impl Restore<'_> {
             let intact = history.chunks.iter().rfind(|chunk| chunk.last <= last.index.0);
             let before = intact.map(|chunk| Moment(chunk.at.0.saturating_sub(1)));
             let before = before.filter(|before| history.from() <= Some(*before));
-            before
-                .map(|before| format!("; --at {before} restores the state before the damage"))
-                .unwrap_or_default()
+            before.map_or_default(|before| format!("; --at {before} restores the state before the damage"))
         };
         for ((chunk, name), object) in chunks.iter().zip(&names).zip(bucket.get_all(&names)) {
             let entries = match objects::decode(name, object?) {

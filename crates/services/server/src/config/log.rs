@@ -279,7 +279,7 @@ fn check_members(
     let report = |errors: &mut ErrorList<'_>, what: String| {
         errors.report_in(member, &in_log("members", what), true);
     };
-    let kind = configuration.agents.get(id).map(|entry| entry.kind.clone()).unwrap_or_default();
+    let kind = configuration.agents.get(id).map_or_default(|entry| entry.kind.clone());
     if !log.members.contains(id) {
         report(errors, format!("must include {id} itself"));
     }

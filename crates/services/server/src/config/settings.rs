@@ -103,7 +103,7 @@ fn tls(errors: &mut ErrorList<'_>, id: &str, node: &Node) -> Option<TlsSettings>
             return None;
         }
     };
-    let names = node.member("names").map(|member| names(errors, id, &member.node)).unwrap_or_default();
+    let names = node.member("names").map_or_default(|member| names(errors, id, &member.node));
     Some(TlsSettings { certificate: certificate?, key: key?, authority: authority?, links, names })
 }
 

@@ -45,7 +45,7 @@ impl Threads {
     }
 
     pub(super) fn hanging_logs(&self) -> Vec<LogId> {
-        self.disk.as_ref().map(Disk::hanging_logs).unwrap_or_default()
+        self.disk.as_ref().map_or_default(Disk::hanging_logs)
     }
 
     pub(super) fn sleep_max(&self) -> Duration {

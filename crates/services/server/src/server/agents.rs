@@ -123,7 +123,7 @@ impl HostedAgents {
         }
         self.removed.insert(peer, self.inbox_first + self.inbox.len() as u64);
         self.drop_stale();
-        gone.map(|hosted| hosted.owed).unwrap_or_default()
+        gone.map_or_default(|hosted| hosted.owed)
     }
 
     /// Drops stale entries from the front of the inbox.

@@ -24,7 +24,7 @@ impl<R: Role> Core<R> {
 
     /// The chat room's counters. Empty on a server that has no chat room.
     pub(super) fn chatroom_counters(&self) -> Vec<(&'static str, u64)> {
-        self.agents.get(CHATROOM).map(|hosted| hosted.agent.counters()).unwrap_or_default()
+        self.agents.get(CHATROOM).map_or_default(|hosted| hosted.agent.counters())
     }
 
     /// A lab server's reply to `status`.

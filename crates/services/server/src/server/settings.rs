@@ -25,7 +25,7 @@ pub struct Settings {
 impl Settings {
     /// The settings of a server that has neither links nor masters.
     pub(super) fn embedded(address: BoxAddress, connections_max: usize) -> Self {
-        let never = Duration::from_secs(24 * 60 * 60);
+        let never = Duration::from_hours(24);
         let links = LinkSettings {
             roster: Roster::of_box(address),
             heartbeat: never,

@@ -104,7 +104,7 @@ fn the_batches_behind_a_lost_one_are_resent_with_it() {
     harness.request(&command("a"));
     harness.request(&command("b"));
     harness.run_for(10);
-    let first: Vec<_> = harness.sent.drain(..).collect();
+    let first: Vec<_> = std::mem::take(&mut harness.sent);
     harness.run_for(150);
     assert_eq!(harness.sent, first[..2]);
 }
@@ -122,7 +122,7 @@ fn commands_are_batched_by_key_and_resent_until_the_outcome_is_unknown() {
         Message::Batch(batch) => (batch.key.to_string(), batch.commands.len(), batch.after),
         other => panic!("{other:?}"),
     };
-    let first: Vec<_> = harness.sent.drain(..).collect();
+    let first: Vec<_> = std::mem::take(&mut harness.sent);
     let expected = [("a".into(), 2, None), ("b".into(), 1, None), ("a".into(), 1, Some(1))];
     assert_eq!(first.iter().map(shape).collect::<Vec<_>>(), expected);
     harness.run_for(500);
@@ -160,7 +160,7 @@ fn a_long_poll_ends_at_a_change_at_its_time_limit_or_when_the_client_leaves() {
 
 #[test]
 fn a_port_for_other_machines_needs_a_decision_about_tokens() {
-    let error = |attrs| configure(attrs).err().map(|mistake| mistake.to_string()).unwrap_or_default();
+    let error = |attrs| configure(attrs).err().map_or_default(|mistake| mistake.to_string());
     assert!(error(json!({"http": "0.0.0.0:80"})).contains("set \"tokens\""));
     assert_eq!(error(json!({"http": "0.0.0.0:80", "tokens": []})), "");
     for tokens in [json!("hush"), json!(["hush hush"]), json!([""])] {

@@ -151,7 +151,7 @@ impl<A: Agent> World<A> {
     fn record_state(&mut self, peer: Peer, event: usize) -> bool {
         let Some(Recording { stepping: Some(stepping), .. }) = &mut self.trace else { return false };
         let Some(node) = self.nodes.get(peer.index()) else { return false };
-        let mut state = node.agent.as_ref().map(Agent::visible_state).unwrap_or_default();
+        let mut state = node.agent.as_ref().map_or_default(Agent::visible_state);
         for (_, value) in &mut state {
             shorten(value);
         }

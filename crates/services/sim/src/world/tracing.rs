@@ -16,7 +16,7 @@ impl<A: Agent> World<A> {
 
     /// The trace so far; empty if none was started.
     pub fn take_trace(&mut self) -> Vec<Event> {
-        self.trace.as_mut().map(|trace| std::mem::take(&mut trace.events)).unwrap_or_default()
+        self.trace.as_mut().map_or_default(|trace| std::mem::take(&mut trace.events))
     }
 
     /// Adds an event to the trace. `what` is called only if there is a trace.

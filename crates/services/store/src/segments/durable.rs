@@ -86,12 +86,12 @@ fn copies<F: Files>(
         Err(error) if error.kind() == ErrorKind::NotFound => 0,
         file => files.read_at(&file?, &mut bytes, 0)?,
     };
-    let decode = |copy: &[u8]| {
+    let decode = |copy: &[u8; COPY_BYTES]| {
         let (numbers, checksum) = copy.as_chunks();
         let end = End { segment: u64::from_le_bytes(numbers[0]), len: u64::from_le_bytes(numbers[1]) };
         (checksum == crc32fast::hash(numbers.as_flattened()).to_le_bytes()).then_some(end)
     };
-    Ok((bytes[..read].chunks_exact(COPY_BYTES).filter_map(decode).collect(), read))
+    Ok((bytes[..read].as_chunks().0.iter().filter_map(decode).collect(), read))
 }
 
 fn create<F: Files>(files: &F, bytes: &[u8]) -> io::Result<F::File> {

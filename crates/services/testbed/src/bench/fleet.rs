@@ -175,8 +175,8 @@ impl Fleet {
             thread::sleep(POLL_INTERVAL);
             end = self.exit_of(id);
         }
-        let end = end.map(|end| format!(" {end}")).unwrap_or_default();
-        let output = self.servers[id].as_ref().map(Server::tail).unwrap_or_default();
+        let end = end.map_or_default(|end| format!(" {end}"));
+        let output = self.servers[id].as_ref().map_or_default(Server::tail);
         let output = match output.trim_end() {
             "" => String::new(),
             output => format!("; the end of its standard error:\n{output}\nbenchmark error"),

@@ -130,7 +130,7 @@ pub fn run(args: &SimArgs, scenarios: Vec<Box<dyn Scenario>>, suites: &[Suite]) 
 /// The program name to print in the commands that replay a run. It is not always `ovid`, because a program
 /// that uses ovid as a library may have scenarios that `ovid` lacks.
 fn program() -> String {
-    let path = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+    let path = std::env::args_os().next().map_or_default(PathBuf::from);
     let is_ovid = path.file_stem().is_none_or(|name| name == "ovid");
     if is_ovid { "ovid".to_owned() } else { path.to_string_lossy().into_owned() }
 }

@@ -194,7 +194,7 @@ impl ServerWorld {
 
     /// Takes the events since the last call, in order.
     pub fn take_happenings(&mut self) -> Vec<Happening> {
-        self.happenings.as_mut().map(std::mem::take).unwrap_or_default()
+        self.happenings.as_mut().map_or_default(std::mem::take)
     }
 
     /// The current simulated time.

@@ -330,7 +330,7 @@ impl Cluster<'_> {
             links.sort_unstable();
             links.dedup();
         }
-        let mut changed = self.cuts.remove(&cause).map(|(earlier, _)| earlier).unwrap_or_default();
+        let mut changed = self.cuts.remove(&cause).map_or_default(|(earlier, _)| earlier);
         changed.extend(&links);
         if !links.is_empty() {
             self.cuts.insert(cause, (links, cut));
@@ -357,7 +357,7 @@ impl Cluster<'_> {
             .map(|more| format!("and {} more in log.txt", more + 1));
         let shown: Vec<_> = losses.iter().take(LOSSES_SHOWN).cloned().chain(more).collect();
         let name = self.blueprint.name(id);
-        let number = fault.map(|fault| format!("{}: ", fault.number)).unwrap_or_default();
+        let number = fault.map_or_default(|fault| format!("{}: ", fault.number));
         self.tell(News::Observed(format!("fault {number}{name} lost {}", shown.join(", "))));
         let lines: Vec<_> = losses.iter().map(|loss| format!("{name} lost {loss}")).collect();
         self.record("fault", &json!({"text": lines.join("\n")}));

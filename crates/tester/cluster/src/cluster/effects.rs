@@ -58,7 +58,7 @@ impl Cluster<'_> {
 
     /// Adds a line about the effect of a fault to the report and to the record.
     pub(crate) fn annotate(&mut self, fault: Option<&Fault>, text: &str) {
-        let number = fault.map(|fault| format!("{}: ", fault.number)).unwrap_or_default();
+        let number = fault.map_or_default(|fault| format!("{}: ", fault.number));
         self.tell(News::Observed(format!("fault {number}{text}")));
         self.record("fault", &json!({"text": text}));
     }

@@ -54,7 +54,7 @@ impl Cluster<'_> {
             Event::Output(stream, bytes) => self.take_output(at, host, stream, &bytes)?,
             Event::Report(process, bytes) => {
                 let reader = node.process.as_mut().map(|it| it.reports.entry(process).or_default());
-                for record in reader.map(|reader| reader.push(&bytes)).unwrap_or_default() {
+                for record in reader.map_or_default(|reader| reader.push(&bytes)) {
                     self.take_record(host, record);
                 }
             }
@@ -109,7 +109,7 @@ impl Cluster<'_> {
             self.seen.date_hint =
                 Some(certificates::hint(&self.blueprint.name(host), self.blueprint.layout.epoch_ns));
         }
-        self.finish_reports(host, process.map(|it| it.reports).unwrap_or_default());
+        self.finish_reports(host, process.map_or_default(|it| it.reports));
     }
 
     fn finish_reports(&mut self, host: u32, readers: SortedMap<i32, Reader>) {

@@ -20,8 +20,7 @@ impl Cluster<'_> {
             Some(process) => format!(" while running {}", listed(process.commands.iter().map(describe))),
             None => String::new(),
         };
-        let program =
-            program.map(|name| format!(", in the program `{}`", printable(name, ""))).unwrap_or_default();
+        let program = program.map_or_default(|name| format!(", in the program `{}`", printable(name, "")));
         let remedy = if has_file {
             format!("To allow more, raise `{}` in the system file.", limit.key())
         } else {

@@ -221,7 +221,7 @@ impl Cluster<'_> {
 
     fn pace_of(&self, id: u32) -> Pace {
         let pacer = self.startup.pacer.as_ref().filter(|_| !self.startup.has_setback());
-        pacer.map(|pacer| pacer(id, self.nodes[&id].starts)).unwrap_or_default()
+        pacer.map_or_default(|pacer| pacer(id, self.nodes[&id].starts))
     }
 
     fn slow_down(&mut self, id: u32, pace: Pace) {

@@ -74,7 +74,7 @@ impl Engine {
 
     /// The [numbers](crate::DiskUse::file) of a host's files with contents that are not durable.
     pub fn unsynced_files(&self, host: u32) -> Vec<u64> {
-        self.files_of(host).map(|files| files.unsynced()).unwrap_or_default()
+        self.files_of(host).map_or_default(|files| files.unsynced())
     }
 
     /// Makes one of those files durable.

@@ -23,7 +23,7 @@ impl Zone {
             return None;
         }
         let question = Question::parse(body).filter(|_| header[4..6] == [0, 1]);
-        let mut records = question.as_ref().map(|it| self.find(&it.name)).unwrap_or_default();
+        let mut records = question.as_ref().map_or_default(|it| self.find(&it.name));
         let code = match &question {
             _ if header[2] & OPCODE != 0 => NOT_IMPLEMENTED,
             None => FORMAT_ERROR,

@@ -21,7 +21,7 @@ pub struct Miss {
 impl Network {
     /// Those of a host's latest program, oldest first.
     pub fn misses(&self, host: u32) -> Vec<Miss> {
-        self.hosts.get(&host).map(|it| it.misses.clone()).unwrap_or_default()
+        self.hosts.get(&host).map_or_default(|it| it.misses.clone())
     }
 
     /// Where a host listens, what it has left unread, and which addresses have refused it.
@@ -41,7 +41,7 @@ impl Network {
         }
         let own = self.hosts.get(&host);
         let refused: Vec<String> =
-            own.map(|it| it.refused.iter().map(SocketAddr::to_string).collect()).unwrap_or_default();
+            own.map_or_default(|it| it.refused.iter().map(SocketAddr::to_string).collect());
         let has_reached_peer = own.is_some_and(|it| it.has_reached_peer);
         json!({
             "listening": listening,

@@ -64,7 +64,7 @@ impl<'a> Master<'a> {
         }?;
         self.collect_events();
         let Self { engine, connections, quorum, events, bytes, .. } = self;
-        let record = engine.network().record().map(Record::take).unwrap_or_default();
+        let record = engine.network().record().map_or_default(Record::take);
         let bytes = bytes + record.len() + result.as_str().map_or(0, str::len);
         let reply = Reply { result, now_us: micros(engine.now()), hash: engine.fingerprint(), events };
         Some(Answer { reply, record, state: State { connections, quorum }, bytes })
@@ -285,7 +285,7 @@ fn inspect(engine: &mut Engine, request: &Request) -> Option<Value> {
     Some(match *request {
         Request::Scan { host } => engine.network().has_open_ports(host).into(),
         Request::Traffic => json!(engine.network().traffic()),
-        Request::Waits { host } => engine.stepper(host).map(|it| it.waits()).unwrap_or_default().into(),
+        Request::Waits { host } => engine.stepper(host).map_or_default(|it| it.waits()).into(),
         Request::Sockets { host } => engine.network().describe_sockets(host),
         Request::FailedCalls { host } => engine.failed_calls(host).into(),
         Request::LastHold => engine.holds().pop().map_or(Value::Null, |(host, it)| {

@@ -19,7 +19,7 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn take<T: DeserializeOwned>(&mut self, key: &str) -> anyhow::Result<Option<T>> {
-        let value = self.find(key).map(Value::take).unwrap_or_default();
+        let value = self.find(key).map_or_default(Value::take);
         serde_json::from_value(value).with_context(|| malformed(key))
     }
 

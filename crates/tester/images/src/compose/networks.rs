@@ -171,7 +171,7 @@ impl Networks {
                 );
             };
             owner.fixed_addresses = owner.networks.iter().map(|it| it.address).collect();
-            let (owner, sidecar) = (Service::clone(owner), &mut services[place]);
+            let (owner, sidecar) = (Service::clone(owner), &mut *services[place]);
             sidecar.networks =
                 owner.networks.into_iter().map(|it| Attachment { names: Vec::new(), ..it }).collect();
             (sidecar.fixed_addresses, sidecar.network_owner) =

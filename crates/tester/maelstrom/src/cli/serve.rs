@@ -97,8 +97,8 @@ fn runs(root: &Path) -> String {
     runs.sort_by(|one, other| other.file_name().cmp(&one.file_name()));
     let rows = runs.iter().take(RUNS_MAX).map(|run| {
         let results = results(root, run);
-        let workload = run.parent().map(|workload| link(root, workload)).unwrap_or_default();
-        let seed = results["seed"].as_u64().map(|seed| seed.to_string()).unwrap_or_default();
+        let workload = run.parent().map_or_default(|workload| link(root, workload));
+        let seed = results["seed"].as_u64().map_or_default(|seed| seed.to_string());
         format!("<tr><td>{}<td>{workload}<td>{}<td>{seed}", link(root, run), verdict(&results))
     });
     let more =

@@ -51,7 +51,7 @@ impl Run {
 
     #[doc(hidden)]
     pub fn happened(&self) -> Happened {
-        self.numbering.as_ref().map(|numbering| numbering.happened.clone()).unwrap_or_default()
+        self.numbering.as_ref().map_or_default(|numbering| numbering.happened.clone())
     }
 
     pub(super) fn omits_all_faults(&self) -> bool {

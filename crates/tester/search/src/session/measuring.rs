@@ -56,7 +56,7 @@ impl Measurement {
 impl<S: Subject> Session<'_, S> {
     /// Runs a case once more, only to measure it.
     pub fn measure(&self, case: &Case) -> anyhow::Result<Reached> {
-        Ok(self.run_measured(case, self.settings.measured)?.map(|(_, reached)| reached).unwrap_or_default())
+        Ok(self.run_measured(case, self.settings.measured)?.map_or_default(|(_, reached)| reached))
     }
 
     /// Runs a case with all its programs measured, whatever the settings say. `None` after an interruption.

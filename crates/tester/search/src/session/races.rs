@@ -104,7 +104,7 @@ impl<S: Subject> Experiments<'_, S> {
         }
         let seen = self.run(&Case { takes_stacks: true, ..run.case.clone() })?;
         let frames = seen.as_ref().and_then(|it| it.run.threads.stacks().first());
-        first.stack = frames.map(|it| callers(first.line.as_ref(), it)).unwrap_or_default();
+        first.stack = frames.map_or_default(|it| callers(first.line.as_ref(), it));
         cause.sentence = format!("a thread stalls for {} at {at}", millis(length));
         cause.places = vec![first];
         Ok(Some((cause, reduced.shorter.take())))

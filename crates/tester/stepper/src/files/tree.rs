@@ -117,7 +117,7 @@ impl FileSystem {
         let storages = |tree: &Tree| -> SortedSet<_> {
             tree.all_mounts().filter_map(|mount| self.inode(mount.top).storage).collect()
         };
-        let mut own = self.tree().map(storages).unwrap_or_default();
+        let mut own = self.tree().map_or_default(storages);
         for (_, tree) in self.trees.iter().filter(|&(&id, _)| id != self.viewer && selects(id)) {
             let other = storages(tree);
             own.retain(|storage| !other.contains(storage));

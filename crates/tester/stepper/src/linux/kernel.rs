@@ -333,7 +333,7 @@ impl Kernel {
     }
 
     pub(crate) fn exceed(&mut self, resource: Resource, process: Option<Tracee>) {
-        let name = process.map(|process| process.proc_file("comm")).unwrap_or_default();
+        let name = process.map_or_default(|process| process.proc_file("comm"));
         self.failure.get_or_insert(Error::Limit(resource, name.trim_end().to_owned()));
     }
 }

@@ -68,7 +68,7 @@ impl Observers {
     /// Adds what has been observed to the result of a step.
     pub(super) fn report(&mut self, step: Step) -> Step {
         self.startup.end_step();
-        let calls = self.call_log.as_mut().map(|log| log.take_lines(step.now_ns)).unwrap_or_default();
+        let calls = self.call_log.as_mut().map_or_default(|log| log.take_lines(step.now_ns));
         Step { calls, ..self.holds.end_step(step) }
     }
 

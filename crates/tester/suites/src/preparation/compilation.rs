@@ -265,7 +265,7 @@ impl Compiled<'_> {
             });
             let can_shuffle = suite.is_plain() && memchr::memmem::find(&bytes, b"test.shuffle").is_some();
             let shuffle = slots::go_shuffle(words.iter().map(|it| &*it.text)).filter(|_| can_shuffle);
-            let shuffle = shuffle.map(|slot| part.slot(slot)).unwrap_or_default();
+            let shuffle = shuffle.map_or_default(|slot| part.slot(slot));
             part.go_plan =
                 crate::go_plan::tests(&self.base.join(&start.folder), &bytes, &arguments.join(" "));
             if !suite.is_graded && go::has_test_main(&self.base.join(&start.folder)) {
@@ -278,7 +278,7 @@ impl Compiled<'_> {
             let tests =
                 part.slot(Slot::LibtestTests { is_exact: arguments.iter().any(|it| it == "--exact") });
             let shuffle = slots::libtest_shuffle(&bytes, &arguments).filter(|_| suite.is_plain());
-            let shuffle = shuffle.map(|slots| slots.map(|it| part.slot(it))).unwrap_or_default();
+            let shuffle = shuffle.map_or_default(|slots| slots.map(|it| part.slot(it)));
             self.cargo_line(start, &mut part, copy, &(arguments.join(" ") + &tests), &shuffle)
         };
         part.command.text = format!("cd {} && {line}", quoted(&start.folder.to_string_lossy()));
@@ -384,7 +384,7 @@ impl Compiled<'_> {
             Err(_) => quoted(item),
         };
         let items = || own.unwrap_or(value).split(':');
-        let rest = own.map(|_| format!("\"${{{name}:+:${name}}}\"")).unwrap_or_default();
+        let rest = own.map_or_default(|_| format!("\"${{{name}:+:${name}}}\""));
         let is_inside = items().any(|it| Path::new(it).starts_with(self.base));
         is_inside.then(|| items().map(item).collect::<Vec<_>>().join(":") + &rest)
     }

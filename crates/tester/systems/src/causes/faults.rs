@@ -155,7 +155,7 @@ impl Inquiry<'_, '_> {
                 anchor.map_or_else(|| gaps.of(&variant), |it| self.gaps(&variant.fault, it).of(&variant));
             // A call may still be in progress, and a message cannot always be withheld.
             let is_on_disk = |&gap: &usize| gaps.call(gap).is_some_and(|it| it.disk_use().is_some());
-            let next = Some(own + 1).filter(|_| variant.fault.withheld > 0);
+            let next = (variant.fault.withheld > 0).then_some(own + 1);
             for gap in [Some(own), own.checked_sub(1).filter(is_on_disk), next].into_iter().flatten() {
                 let Some(moved) = gaps.moved(&variant, gap) else { continue };
                 // Most crashes need no downtime, and most power losses no luck, so this often saves runs.

@@ -91,7 +91,7 @@ impl<'a, 's> Trials<'a, 's> {
     }
 
     pub(super) fn calls(&self, faults: &[ExactFault]) -> Arc<Calls> {
-        self.run(faults).map(|it| Arc::clone(&it.evidence.calls)).unwrap_or_default()
+        self.run(faults).map_or_default(|it| Arc::clone(&it.evidence.calls))
     }
 
     /// The stack at each of these calls of the run with `faults`. This run is made even after the budget has

@@ -168,10 +168,7 @@ impl<'a> Scene<'a> {
             (has_both && !has_file && (findings.after.is_edge || findings.before.is_edge)).then(|| {
                 format!(
                     " between two calls{}",
-                    function
-                        .filter(|it| !it.starts_with('<'))
-                        .map(|it| format!(" of {it}()"))
-                        .unwrap_or_default()
+                    function.filter(|it| !it.starts_with('<')).map_or_default(|it| format!(" of {it}()"))
                 )
             });
         let request = self

@@ -18,7 +18,7 @@ pub(super) struct Scope {
 impl Scope {
     /// Makes the commands run in a server's container, on top of its variables.
     pub(super) fn inside(self, server: &Server) -> Self {
-        let mut env = server.container.as_ref().map(|it| it.env.clone()).unwrap_or_default();
+        let mut env = server.container.as_ref().map_or_default(|it| it.env.clone());
         env.extend(self.env);
         Self { variables: self.variables, env, service: Some(server.id) }
     }

@@ -468,7 +468,7 @@ pub(super) fn failure_of(command: &Command, ending: &Ending, number: Option<u64>
         return None;
     }
     let Ending { how, output, .. } = ending;
-    let request = number.map(|number| format!(" in request {number}")).unwrap_or_default();
+    let request = number.map_or_default(|number| format!(" in request {number}"));
     let text = format!("The command `{}` (line {}) gave {how}{request}{output}", command.text, command.line);
     Some(Failure { text, symptom: ending.symptom(command) })
 }

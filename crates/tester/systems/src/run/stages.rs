@@ -111,7 +111,7 @@ pub(super) fn record(
     // The faults at crash points share their number.
     seen.faults.dedup_by_key(|&mut (number, _)| number);
     recording.happened.faults = seen.faults;
-    recording.happened.requests = workload.map(|run| run.happened().requests).unwrap_or_default();
+    recording.happened.requests = workload.map_or_default(|run| run.happened().requests);
     recording.happened.requests.append(&mut tester.log().requests);
     recording.happened.requests.sort_by_key(|&(_, at)| at);
     Ok(recording)
@@ -389,7 +389,7 @@ impl<'a> Stages<'a> {
         let mut evidence = Evidence { has_started: self.began.is_some(), ..Evidence::default() };
         evidence.start = paces::start_of(self.system, self.case.seed);
         let run = self.workload.as_ref();
-        evidence.count_traffic(&run.map(Run::present).unwrap_or_default(), &self.marks);
+        evidence.count_traffic(&run.map_or_default(Run::present), &self.marks);
         evidence.add(self.system, seen, &mut self.tester.log(), &self.marks);
         evidence.calls = self.tester.watchers().calls.take().unwrap_or_default().into();
         evidence.trail = self.tester.watchers().trail.take().unwrap_or_default().into();

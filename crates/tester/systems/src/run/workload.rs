@@ -53,8 +53,7 @@ pub(super) fn lack_of_progress(system: &System, run: &Run, healed: Time) -> Opti
     };
     let last =
         failed.iter().find(|&&(_, node, is_read)| silent.contains(&node) || silent.is_empty() && !is_read);
-    let last =
-        last.map(|&(index, ..)| format!("\n  The last was {}", load.describe(index))).unwrap_or_default();
+    let last = last.map_or_default(|&(index, ..)| format!("\n  The last was {}", load.describe(index)));
     let timeout = system.progress_timeout.as_secs();
     let text = format!("No progress after healing: {what} succeeded within {timeout} s.{last}");
     Some((text, Sign::Requests(silent, healed)))

@@ -56,7 +56,7 @@ impl SavedHold {
     fn in_first(sources: &[Vec<String>], place: &str) -> Self {
         let number = SourceLine::of(place).line;
         let found = sources.iter().flat_map(|it| excerpts(it)).find(|&(line, _)| line == number);
-        Self::among(sources, place, found.map(|(_, lines)| lines.to_vec()).unwrap_or_default())
+        Self::among(sources, place, found.map_or_default(|(_, lines)| lines.to_vec()))
     }
 
     /// The name of its file and its number today, unless an edit has changed it.

@@ -106,7 +106,7 @@ fn sequential(kind: TransactionKind, texts: &[&str]) -> History {
 
 fn anomalies(verdict: &Verdict) -> Vec<String> {
     let violations = verdict.figures.get("mistakes").and_then(Value::as_object);
-    let names = violations.map(|violations| violations.keys().cloned().collect()).unwrap_or_default();
+    let names = violations.map_or_default(|violations| violations.keys().cloned().collect());
     assert_eq!(verdict.validity == Validity::Invalid, !Vec::is_empty(&names), "{verdict:?}");
     names
 }

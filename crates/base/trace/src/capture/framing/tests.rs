@@ -157,10 +157,7 @@ fn decoded([client, server]: [Stream; 2]) -> [Vec<(Vec<u8>, String)>; 2] {
 /// The payload of each message, with its kind and its text if it has been decoded.
 fn shown(stream: &Stream, frames: Vec<Frame>) -> Vec<(Vec<u8>, String)> {
     let label = |(kind, text)| format!("{kind} | {text}");
-    frames
-        .into_iter()
-        .map(|it| (stream.data[it.span].to_vec(), it.label.map(label).unwrap_or_default()))
-        .collect()
+    frames.into_iter().map(|it| (stream.data[it.span].to_vec(), it.label.map_or_default(label))).collect()
 }
 
 fn stream(writes: &[impl AsRef<[u8]>]) -> Stream {

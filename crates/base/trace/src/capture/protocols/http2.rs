@@ -91,7 +91,7 @@ impl Reader<'_> {
             }
             _ => return None,
         };
-        let call = self.calls.get(&stream).map(|path| format!("{path} on ")).unwrap_or_default();
+        let call = self.calls.get(&stream).map_or_default(|path| format!("{path} on "));
         let footer = joined([format!("{call}stream {stream}")].into_iter().chain(headers), "\n");
         Some(part.with_footer(footer).on_stream(stream))
     }

@@ -48,7 +48,7 @@ impl OtherServers {
     /// Forgets a disconnected server, whose users then count as offline.
     pub(super) fn link_down(&mut self, peer: Peer) -> Affected {
         self.links.remove(&peer);
-        self.servers.remove(&peer).map(|server| server.online).unwrap_or_default()
+        self.servers.remove(&peer).map_or_default(|server| server.online)
     }
 
     pub(super) fn on_message(&mut self, peer: Peer, message: MessengerMessage) -> Affected {
@@ -57,7 +57,7 @@ impl OtherServers {
                 let online: BTreeSet<UserId> = online.into_iter().map(UserId).collect();
                 let mut affected = online.clone();
                 let before = self.servers.insert(peer, Server { clients, sessions, online });
-                affected.extend(before.map(|server| server.online).unwrap_or_default());
+                affected.extend(before.map_or_default(|server| server.online));
                 affected
             }
             MessengerMessage::Changed { sessions, came, went } => {

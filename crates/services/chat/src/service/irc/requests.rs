@@ -52,7 +52,7 @@ impl Chat<'_, '_> {
             // group.
             Request::Part { channel, .. } if client >= WEB_CLIENTS_FROM => {
                 let own = self.user(client).and_then(|user| self.person(client, user));
-                let nick = own.map(|own| own.nick.to_string()).unwrap_or_default();
+                let nick = own.map_or_default(|own| own.nick.to_string());
                 return self.change(client, group::Action::Removeuser, &channel, &nick, None, events);
             }
             Request::Part { channel, .. } => self.part(client, &channel, events),

@@ -156,7 +156,7 @@ impl Service for Chat<'_, '_> {
 
     fn people(&self, client: Conn) -> Vec<Arc<Person>> {
         let own = self.user(client);
-        let known = own.map(|user| self.turn.state.acquaintances(user)).unwrap_or_default();
+        let known = own.map_or_default(|user| self.turn.state.acquaintances(user));
         known.into_iter().take(PEOPLE_MAX).filter_map(|user| self.seen(client, user, true)).collect()
     }
 

@@ -169,7 +169,7 @@ impl State {
         let source = Source::of(from);
         move |there| {
             let import = self.imports.get(&(user, source.clone(), there));
-            import.map(Import::progress).unwrap_or_default()
+            import.map_or_default(Import::progress)
         }
     }
 

@@ -40,7 +40,7 @@ pub(super) struct Schedule {
 /// Shorter intervals are rounded up to this.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Durations are capped at a year so that adding them cannot overflow.
-const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const TIME_MAX: Duration = Duration::from_hours(365 * 24);
 /// Default timeouts.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -95,7 +95,7 @@ impl Suspicions {
 
     /// The members that suspect `member`.
     pub(super) fn by(&self, member: MemberId) -> Vec<MemberId> {
-        self.suspicions.get(&member).map(|suspicion| suspicion.by.clone()).unwrap_or_default()
+        self.suspicions.get(&member).map_or_default(|suspicion| suspicion.by.clone())
     }
 
     pub(super) fn end(&mut self, member: MemberId) {

@@ -83,7 +83,7 @@ pub(super) fn change(
     path: &[&str],
 ) -> Option<Change> {
     let words = if matches!(path, ["join" | "force-leave", ..]) { 1 } else { 2 };
-    let id = path.get(words..).map(path_end).unwrap_or_default();
+    let id = path.get(words..).map_or_default(path_end);
     Some(match path {
         ["service", "register"] => register_service(settings, directory, request),
         ["service", "deregister", ..] => {

@@ -47,7 +47,7 @@ pub(super) fn answer(
     request: &HttpRequest,
     path: &[&str],
 ) -> Option<Result<HttpResponse, HttpResponse>> {
-    let name = path.get(2..).map(path_end).unwrap_or_default();
+    let name = path.get(2..).map_or_default(path_end);
     Some(match path {
         [_, kind, ..] if name.is_empty() && NAMED.contains(&[path[0], *kind]) => {
             Err(refused(400, format!("the path must be /v1/{}/{kind}/NAME", path[0])))
@@ -75,7 +75,7 @@ pub(super) fn select(
     request: &HttpRequest,
     path: &[&str],
 ) -> Option<Result<(Kind, Vec<Item>), HttpResponse>> {
-    let name = path.get(2..).map(path_end).unwrap_or_default();
+    let name = path.get(2..).map_or_default(path_end);
     let kind = match path {
         ["catalog", "nodes"] => {
             let items = nodes(directory, request).into_iter().map(|node| Item::new(node, None));

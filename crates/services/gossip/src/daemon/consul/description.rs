@@ -21,7 +21,7 @@ pub(super) fn of(directory: &Directory, local: Local<'_>) -> Value {
         "Config": {
             "Datacenter": directory.overlay(),
             "NodeName": directory.own(),
-            "NodeID": member.map(|member| node_id(directory, &member.name)).unwrap_or_default(),
+            "NodeID": member.map_or_default(|member| node_id(directory, &member.name)),
             "Server": false,
             "Revision": REVISION,
             "Version": API_VERSION,

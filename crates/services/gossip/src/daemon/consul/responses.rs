@@ -246,7 +246,7 @@ impl<'a> HealthEntry<'a> {
     pub(super) fn of(directory: &'a Directory, instance: Instance<'a>) -> Self {
         let checks =
             directory.liveness_of(instance.member).into_iter().chain(instance.checks()).map(|check| {
-                let service = Some(instance.service).filter(|_| !check.service.is_empty());
+                let service = (!check.service.is_empty()).then_some(instance.service);
                 Check::with_service(directory, instance.member, check, service)
             });
         Self {

@@ -120,7 +120,7 @@ impl Directory {
     }
 
     pub(in crate::daemon) fn node_indexes(&self, member: &str) -> Indexes {
-        self.entries.get(member).map(|entry| entry.node_indexes).unwrap_or_default()
+        self.entries.get(member).map_or_default(|entry| entry.node_indexes)
     }
 
     /// The indexes of a check, which may be the built-in [`liveness`] check.

@@ -19,7 +19,7 @@ use ovid_agent::time::Time;
 use sha2::{Digest, Sha256};
 
 /// How long the previous key and secret stay valid after a change.
-pub(crate) const OVERLAP: Duration = Duration::from_secs(60 * 60);
+pub(crate) const OVERLAP: Duration = Duration::from_hours(1);
 
 /// The maximum UDP payload.
 pub(crate) const PACKET_BYTES_MAX: usize = 65_507;

@@ -47,8 +47,7 @@ impl Overlay {
         self.query_origins.retain(|_, (_, until)| *until > now);
         self.query_origins.insert(query.id, (origin, deadline));
         self.cluster.send(origin, Events::answer(query.id, None));
-        let uptime =
-            self.cluster.member(self.cluster.own()).map(|view| now.since(view.since)).unwrap_or_default();
+        let uptime = self.cluster.member(self.cluster.own()).map_or_default(|view| now.since(view.since));
         match query.name.as_str() {
             _ if self.handlers.answers(&query.name) => self.handlers.query(now, &query, deadline),
             "uptime" => self.answer(query.id, format_uptime(uptime).into()),
@@ -68,7 +67,7 @@ impl Overlay {
     pub(super) fn on_answer(&mut self, now: Time, from: MemberId, message: &Bytes, out: &mut Outbox<Local>) {
         let Some((query, reply)) = self.events.answered(now, from, message) else { return };
         let Some(to) = self.own_queries.get(&query).copied() else { return };
-        let name = self.cluster.member(from).map(|view| view.record.name.to_string()).unwrap_or_default();
+        let name = self.cluster.member(from).map_or_default(|view| view.record.name.to_string());
         let text = match reply {
             Reply::Acknowledged => json!({ "from": name }),
             Reply::Answered(payload) => json!({ "from": name, "payload": String::from_utf8_lossy(&payload) }),

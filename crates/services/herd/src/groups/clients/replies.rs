@@ -123,7 +123,7 @@ impl Chat<'_> {
             Answer::Error(text) => self.notice(client, text, events),
             Answer::Groups(groups) => {
                 for group in groups {
-                    let people = group.people.map(|people| format!(", {people} people")).unwrap_or_default();
+                    let people = group.people.map_or_default(|people| format!(", {people} people"));
                     let privacy = if group.is_private { ", private" } else { ", public" };
                     let line = format!("{}: {} messages{people}{privacy}", group.name, group.messages);
                     self.notice(client, &line, events);
@@ -131,7 +131,7 @@ impl Chat<'_> {
             }
             Answer::People(people) => {
                 for person in people {
-                    let away = person.away.as_ref().map(|why| format!(", away: {why}")).unwrap_or_default();
+                    let away = person.away.as_ref().map_or_default(|why| format!(", away: {why}"));
                     self.notice(
                         client,
                         &format!("{}: {}, {}{away}", person.name, person.role, person.key),

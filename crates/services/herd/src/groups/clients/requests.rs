@@ -324,7 +324,7 @@ impl Chat<'_> {
     /// Lists a group's removed users (mode `b`) or muted users (mode `q`).
     fn list_mode(&self, channel: &str, letter: char, events: &mut Events) {
         let id = self.find_channel(channel);
-        for (person, by, at_ms) in id.map(|id| self.restricted(id, letter)).unwrap_or_default() {
+        for (person, by, at_ms) in id.map_or_default(|id| self.restricted(id, letter)) {
             let (mask, by, at) = (mask_of(person), self.person(by).nick.clone(), (at_ms / 1000).to_string());
             match letter {
                 'b' => events.numeric(367, &[channel, &mask, &by, &at], ""),

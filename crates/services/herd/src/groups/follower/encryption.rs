@@ -153,7 +153,7 @@ impl Encryption {
                     self.unread.hold(
                         waits_until,
                         message,
-                        Some(content).filter(|_| message.id.stream.author != me),
+                        (message.id.stream.author != me).then_some(content),
                     );
                 }
                 _ if must_wait => _ = self.unread.hold(waits_until, message, None),

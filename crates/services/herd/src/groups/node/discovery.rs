@@ -31,7 +31,7 @@ const SEARCH_BACKOFF_LINKED: Duration = Duration::from_secs(300);
 /// The rate limit on searches, across all groups.
 const SEARCHES_PER_SECOND: u32 = 4;
 /// How long the address of a crashed node stays in the DHT.
-const LIFETIME: Duration = Duration::from_secs(900);
+const LIFETIME: Duration = Duration::from_mins(15);
 /// The maximum number of followers that a node contacts from one search result.
 const ASKED_MAX: usize = 3;
 /// How many DHT contacts are remembered across restarts. Each bootstrap attempt picks a few addresses from

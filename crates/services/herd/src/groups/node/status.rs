@@ -88,7 +88,7 @@ impl Node {
         }
         let (topic, inbox) =
             (group.topic.filter(|_| follower.has_posted_policy()), group.other(me).map(Topic));
-        let relays = topic.map(|topic| self.relays.holders(topic, slot, inbox)).unwrap_or_default();
+        let relays = topic.map_or_default(|topic| self.relays.holders(topic, slot, inbox));
         let is_served = |person| relays.iter().any(|relay| self.relay_users.contains(person, *relay));
         // Recipients refuse a message with a wrong date, and only its author can sign it again.
         let is_dated = (POSSIBLE_FROM_MS..=self.checked_ms + AHEAD_MS_MAX).contains(&message.time_ms);
@@ -142,8 +142,7 @@ impl Node {
             return format!("this conversation is private: only you and {label} can read it");
         }
         let inviter = invitations.find(|(_, invitation)| invitation.group() == policy.group());
-        let inviter =
-            inviter.map(|(from, _)| format!(". {} invited you", self.name_of(from))).unwrap_or_default();
+        let inviter = inviter.map_or_default(|(from, _)| format!(". {} invited you", self.name_of(from)));
         let standing = match group.role(me) {
             Role::Outsider if policy.is_removed(me) => ". You were removed from it",
             Role::Outsider if policy.application(me).is_some() => NOT_ADMITTED,

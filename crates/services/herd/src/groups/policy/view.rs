@@ -113,7 +113,7 @@ impl View {
     /// The user-visible differences between `before` and this view.
     pub(super) fn changes_since(&self, before: &Self) -> Vec<Change> {
         let mut changes = Vec::new();
-        let topic = |view: &Self| view.topic.as_ref().map(|(_, topic)| topic.clone()).unwrap_or_default();
+        let topic = |view: &Self| view.topic.as_ref().map_or_default(|(_, topic)| topic.clone());
         if topic(self) != topic(before) {
             changes.push(Change::Topic(topic(self)));
         }

@@ -56,7 +56,7 @@ impl Logins {
     }
 
     pub(super) fn key(&self, relay: SocketAddr) -> Identity {
-        let change = self.changed_at.get(&relay).map(Encoded::encoded).unwrap_or_default();
+        let change = self.changed_at.get(&relay).map_or_default(Encoded::encoded);
         Identity::of_seed(
             Envelope::of_secret(self.secret).hash(b"relay key", &[relay.encoded(), change].concat()),
         )

@@ -123,7 +123,7 @@ impl Registry {
             }
             !group.followers.is_empty()
         });
-        self.expire_at = Some(now + EXPIRE_INTERVAL).filter(|_| !self.groups.is_empty());
+        self.expire_at = (!self.groups.is_empty()).then_some(now + EXPIRE_INTERVAL);
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {

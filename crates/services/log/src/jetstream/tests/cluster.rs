@@ -216,7 +216,7 @@ impl Cluster {
         self.world.forget_happened();
         self.world.command(peer, Session(0), line);
         self.run_ms(3000);
-        self.world.take_happened().answers.pop().map(|answer| answer.line).unwrap_or_default()
+        self.world.take_happened().answers.pop().map_or_default(|answer| answer.line)
     }
 
     pub(super) fn status(&self, peer: Peer) -> LogStatus {

@@ -156,7 +156,7 @@ fn an_isolated_node_retries_known_nodes_for_ever() {
 
 #[test]
 fn keepalives_are_sent_on_idle_links_only() {
-    let never = Duration::from_secs(24 * 3600);
+    let never = Duration::from_hours(24);
     let options = Options { probe_period: Duration::ZERO, shuffle_period: never, ..Options::default() };
     let mut harness = Harness::new(options, &[1, 2], &[]);
     let (mut first, mut second) = (0, 0);

@@ -123,7 +123,7 @@ impl S3 {
 
     /// Converts an error into one short line with secrets redacted.
     fn describe_error(&self, operation: &str, error: &object_store::Error) -> anyhow::Error {
-        let cause = anyhow::Chain::new(error).next_back().map(ToString::to_string).unwrap_or_default();
+        let cause = anyhow::Chain::new(error).next_back().map_or_default(ToString::to_string);
         let cause = self.secrets.iter().fold(cause, |cause, secret| cause.replace(secret, "..."));
         let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
         let short =

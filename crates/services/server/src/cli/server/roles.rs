@@ -224,4 +224,4 @@ fn local_address_to(contact: SocketAddr, bind: IpAddr) -> Option<IpAddr> {
 }
 
 /// The link manager's heartbeat interval on an overlay, where it has no links to maintain.
-const OVERLAY_PERIOD: Duration = Duration::from_secs(60 * 60);
+const OVERLAY_PERIOD: Duration = Duration::from_hours(1);

@@ -114,9 +114,8 @@ impl<'a> Reader<'a> {
             _ => find(members, &NODES).map(|member| &member.node),
         };
         let nodes = self.servers(root, list);
-        let clusters = find(members, &CLUSTERS).map(|member| self.clusters(member)).unwrap_or_default();
-        let ask =
-            find(members, &ASK).map(|member| self.addresses(&["ask"], &member.node)).unwrap_or_default();
+        let clusters = find(members, &CLUSTERS).map_or_default(|member| self.clusters(member));
+        let ask = find(members, &ASK).map_or_default(|member| self.addresses(&["ask"], &member.node));
         if self.common.group_tag.is_none() {
             let what = "is missing; expected the name of the cluster, such as \"east\"";
             self.report(root.at, &["groupTag"], what);
@@ -132,7 +131,7 @@ impl<'a> Reader<'a> {
         }
         let Common { group_tag, secret, discovery_port, .. } = std::mem::take(&mut self.common);
         Nodes {
-            group_tag: group_tag.map(|(tag, _)| tag).unwrap_or_default(),
+            group_tag: group_tag.map_or_default(|(tag, _)| tag),
             secret: secret.map(|(secret, _)| secret),
             cluster_secret,
             discovery_port: match discovery_port {

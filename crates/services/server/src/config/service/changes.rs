@@ -120,7 +120,7 @@ impl Configuration {
                     members.iter().filter_map(|(id, _)| counter(id, "keys_moved")).max()
                 });
                 let (all, moved) = (shards.len(), moved.reduce(u64::saturating_add));
-                let moved = moved.map(|keys| format!("; {keys} keys have moved")).unwrap_or_default();
+                let moved = moved.map_or_default(|keys| format!("; {keys} keys have moved"));
                 lines.push(format!("{service}: growing from {divided} to {all} shards{moved}"));
             }
             for (shard, members) in &shards {

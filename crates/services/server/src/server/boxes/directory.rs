@@ -125,7 +125,7 @@ impl Directory {
 
     /// The names of a local agent's routes, sorted.
     pub(super) fn route_names(&self, peer: Peer) -> Vec<String> {
-        self.routes.get(&peer).map(|routes| routes.keys().cloned().collect()).unwrap_or_default()
+        self.routes.get(&peer).map_or_default(|routes| routes.keys().cloned().collect())
     }
 
     /// The distinct targets of all routes of a local agent, sorted and excluding the agent itself.

@@ -118,7 +118,7 @@ impl<A: Agent> World<A> {
             return self.record_drop(from, to, id, "a partition");
         }
         let endpoint = self.outside.endpoints.get(&to);
-        let ports = endpoint.map(|endpoint| endpoint.receivers(to_address)).unwrap_or_default();
+        let ports = endpoint.map_or_default(|endpoint| endpoint.receivers(to_address));
         if ports.is_empty() {
             return self.record_drop(from, to, id, "nothing is listening at that address");
         }

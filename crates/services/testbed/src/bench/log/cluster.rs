@@ -231,7 +231,7 @@ impl Cluster {
     pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         let mut output = String::new();
         for (id, server) in self.servers.iter().enumerate() {
-            let text = server.as_ref().map(Server::tail).unwrap_or_default();
+            let text = server.as_ref().map_or_default(Server::tail);
             let end = server.as_ref().and_then(|server| server.group.leader_end()).unwrap_or_default();
             if !text.trim().is_empty() || !end.is_empty() {
                 let text = text.trim_end();

@@ -86,7 +86,7 @@ impl Engine {
         let ours = env!("CARGO_PKG_VERSION");
         let versioned = |program: &Path| {
             let output = output_of(program, "--version", "").unwrap_or_default();
-            let version = version_in(&output).map(|version| format!(" {version}")).unwrap_or_default();
+            let version = version_in(&output).map_or_default(|version| format!(" {version}"));
             format!("{}{version}", self.name())
         };
         match self {

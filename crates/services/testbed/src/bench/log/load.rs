@@ -261,7 +261,7 @@ impl Load {
         if is_over && !self.is_over {
             self.is_over = true;
             self.outcome.generator_cpu = own_cpu().saturating_sub(self.cpu_before);
-            self.outcome.elapsed = self.counted_from.map(|from| from.elapsed()).unwrap_or_default();
+            self.outcome.elapsed = self.counted_from.map_or_default(|from| from.elapsed());
             ended();
         }
     }

@@ -174,7 +174,7 @@ impl Wire for LineWire {
     }
 
     fn indexes(&mut self) -> Vec<u64> {
-        self.indexes.as_mut().map(std::mem::take).unwrap_or_default()
+        self.indexes.as_mut().map_or_default(std::mem::take)
     }
 }
 

@@ -115,7 +115,7 @@ impl ServerWorld {
 
     /// Takes the datagrams that a client's port has received, each with its sender.
     pub fn take_datagrams(&mut self, socket: ClientSocket) -> Vec<(SocketAddr, Bytes)> {
-        self.datagrams.inboxes.get_mut(&socket).map(std::mem::take).unwrap_or_default().waiting.into()
+        self.datagrams.inboxes.get_mut(&socket).map_or_default(std::mem::take).waiting.into()
     }
 
     /// Closes a client's port.

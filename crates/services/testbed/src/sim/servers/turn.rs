@@ -93,13 +93,12 @@ impl ServerWorld {
         }
         self.deliver_late_datagrams(id);
         let mut ends: Vec<EndId> =
-            self.hosts.get(&id).map(|host| host.ends.values().copied().collect()).unwrap_or_default();
+            self.hosts.get(&id).map_or_default(|host| host.ends.values().copied().collect());
         self.network.rng.shuffle(&mut ends);
         for end in &ends {
             self.read(id, *end);
         }
-        let http: Vec<EndId> =
-            self.hosts.get(&id).map(|host| host.http.keys().copied().collect()).unwrap_or_default();
+        let http: Vec<EndId> = self.hosts.get(&id).map_or_default(|host| host.http.keys().copied().collect());
         for end in http {
             self.read_http(id, end);
             self.check_http_timeout(id, end);

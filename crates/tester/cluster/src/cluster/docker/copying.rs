@@ -31,8 +31,7 @@ impl Cluster<'_> {
         if is_inside == goes_inside {
             return Err(Refusal::Client(1, "must specify exactly one container source".to_owned()));
         }
-        let name =
-            path.file_name().filter(|_| !source.ends_with("/.")).map(PathBuf::from).unwrap_or_default();
+        let name = path.file_name().filter(|_| !source.ends_with("/.")).map_or_default(PathBuf::from);
         let items = match self.read_items(from, path)? {
             Some(items) => items,
             None if is_inside => {

@@ -45,7 +45,7 @@ impl Reader<'_> {
         let runtime = modules.runtime();
         let mut is_cut = false;
         let threads = program.by_age(|task| task.process == id).into_iter().map(|(slot, task)| {
-            let name = task.name.as_ref().map(|name| format!(" `{name}`")).unwrap_or_default();
+            let name = task.name.as_ref().map_or_default(|name| format!(" `{name}`"));
             let mut stack = Backtrace::new(format!("thread {}{name}", task.id), program.describe_state(slot));
             stack.id = Some(task.id);
             stack.is_blocked = program.waits_endlessly(slot);

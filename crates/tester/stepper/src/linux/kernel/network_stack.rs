@@ -289,7 +289,7 @@ impl NetworkStack {
     fn encode_datagrams(&self, id: SocketId, family: i32) -> Vec<u8> {
         let mut encoded = Vec::new();
         self.network().peek_datagrams(id, &mut |bytes, source| {
-            let source = source.map(|source| Address::inet(source, family).0).unwrap_or_default();
+            let source = source.map_or_default(|source| Address::inet(source, family).0);
             let header_end = encoded.len() + size_of::<DatagramHeader>();
             encoded.extend([bytes.len(), source.len()].map(|it| (it as u32).to_ne_bytes()).as_flattened());
             encoded.extend(source);

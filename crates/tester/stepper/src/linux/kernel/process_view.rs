@@ -65,7 +65,7 @@ impl Kernel {
     /// Those of a process's oldest thread.
     pub(crate) fn credentials_of(&self, process: Tracee) -> Rc<Credentials> {
         let oldest = self.tasks.values().filter(|task| task.tracee == process).min_by_key(|task| task.id);
-        oldest.map(crate::linux::kernel::threads::Task::credentials).unwrap_or_default()
+        oldest.map_or_default(crate::linux::kernel::threads::Task::credentials)
     }
 
     /// Writes a zombie's folder, and returns its real path. The real kernel has none, because every process

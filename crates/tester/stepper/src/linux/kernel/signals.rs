@@ -347,7 +347,7 @@ impl Signals {
 
     fn deliverable(&self, slot: usize, blocked: u64) -> impl Iterator<Item = (c_int, Handler)> {
         let set = self.pending(slot) & !blocked;
-        let highest = (u64::BITS - set.leading_zeros()) as c_int;
+        let highest = set.bit_width() as c_int;
         let signals = (1..=highest).filter(move |&signal| set & bit(signal) != 0);
         signals.map(move |signal| (signal, self.handler(self.threads[&slot].process, signal)))
     }

@@ -105,7 +105,7 @@ impl Stepper {
     /// The last few calls that have failed, oldest first and as in [`Step::calls`]. Routine errors such as
     /// `EAGAIN` are left out. This needs [`Program::logs_calls`](crate::Program::logs_calls).
     pub fn failed_calls(&self) -> Vec<String> {
-        self.kernel.observers.call_log.as_ref().map(CallLog::failures).unwrap_or_default()
+        self.kernel.observers.call_log.as_ref().map_or_default(CallLog::failures)
     }
 
     /// Makes a change between two steps. A replay repeats only the changes that are made in this way.

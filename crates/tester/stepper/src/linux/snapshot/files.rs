@@ -371,7 +371,7 @@ impl Copies for Copier<'_> {
     }
 
     fn timer_file(&self, original: &Weak<Descriptor>) -> Weak<Descriptor> {
-        self.timer(original.as_ptr()).map(Rc::downgrade).unwrap_or_default()
+        self.timer(original.as_ptr()).map_or_default(Rc::downgrade)
     }
 }
 

@@ -229,7 +229,7 @@ impl Syscall<'_> {
         dispatch.has_more |= transfer.has_flag(libc::MSG_MORE);
         let count = socket.network().send_datagram(socket.id, bytes, dispatch)?;
         if let Some(mailbox) = socket.mailbox() {
-            let given = given.map(|it| it.0).unwrap_or_default();
+            let given = given.map_or_default(|it| it.0);
             self.kernel.net.add_destination(mailbox, &given, Target::Receiver(socket.id, to));
         }
         Ok(count)

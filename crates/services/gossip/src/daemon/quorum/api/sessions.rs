@@ -17,7 +17,7 @@ use crate::daemon::quorum::reaper::check_health;
 use crate::daemon::quorum::store::{Command, Lease, Read, Session};
 
 /// Consul's limits and default.
-const TTLS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(24 * 3600);
+const TTLS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_hours(24);
 const LOCK_DELAY: Duration = Duration::from_secs(15);
 const BODY_BYTES_MAX: usize = 4096;
 

@@ -33,9 +33,9 @@ impl Quorum {
     pub(in crate::daemon) fn status(&self, path: &[&str]) -> Option<HttpResponse> {
         match path {
             _ if !self.has_voters() => None,
-            ["v1", "status", "leader"] => Some(HttpResponse::json(
-                &self.leader_name().map(|name| self.address_of(name)).unwrap_or_default(),
-            )),
+            ["v1", "status", "leader"] => {
+                Some(HttpResponse::json(&self.leader_name().map_or_default(|name| self.address_of(name))))
+            }
             ["v1", "status", "peers"] => {
                 let voters = self.group.seats().iter().filter(|seat| seat.votes);
                 Some(HttpResponse::json(&voters.map(|seat| self.address_of(&seat.name)).collect::<Vec<_>>()))
@@ -190,6 +190,6 @@ impl Quorum {
     }
 
     pub(in crate::daemon::quorum) fn address_of(&self, name: &str) -> String {
-        self.group.candidates.get(name).map(|candidate| candidate.address.to_string()).unwrap_or_default()
+        self.group.candidates.get(name).map_or_default(|candidate| candidate.address.to_string())
     }
 }

@@ -328,7 +328,10 @@ impl Network {
 impl Host {
     fn new(host: u32, life: u32, contacts: Vec<SocketAddr>, now: Time, rng: &mut Rng) -> Self {
         let mut seed = [0; 32];
-        seed.chunks_exact_mut(8).for_each(|chunk| chunk.copy_from_slice(&rng.number().to_be_bytes()));
+        seed.as_chunks_mut::<8>()
+            .0
+            .iter_mut()
+            .for_each(|chunk| chunk.copy_from_slice(&rng.number().to_be_bytes()));
         let key = NodeKey::find(Scheme::StandIn, 0, seed);
         // Use random public addresses, which rarely share a /24 prefix.
         let [a, b, c, d, ..] = rng.number().to_be_bytes();

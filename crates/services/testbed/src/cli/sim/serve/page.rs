@@ -99,7 +99,7 @@ fn steps_of(
             .collect(),
         words: words.list,
         states,
-        messages: recorded.map(|steps| steps.messages.clone()).unwrap_or_default(),
+        messages: recorded.map_or_default(|steps| steps.messages.clone()),
         can_drop: permitted.drops,
         delay_ms_max: if permitted.delays { DELAY_MS_MAX } else { 0 },
         remarks: remarks(plan, permitted, run),

@@ -79,7 +79,7 @@ impl Context<'_> {
         request.parse(&head).map_err(|why| format!("it is not plain HTTP/1.1 ({why})"))?;
         let header = |name: &str| {
             let found = request.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name));
-            found.map(|it| String::from_utf8_lossy(it.value).to_ascii_lowercase()).unwrap_or_default()
+            found.map_or_default(|it| String::from_utf8_lossy(it.value).to_ascii_lowercase())
         };
         if header("expect") == "100-continue" {
             self.cluster().send_to(client, b"HTTP/1.1 100 Continue\r\n\r\n".to_vec());
@@ -192,7 +192,7 @@ impl Cluster<'_> {
     }
 
     pub(super) fn take_received(&mut self, client: u64) -> Vec<u8> {
-        self.clients.open.get_mut(&client).map(|it| std::mem::take(&mut it.received)).unwrap_or_default()
+        self.clients.open.get_mut(&client).map_or_default(|it| std::mem::take(&mut it.received))
     }
 
     pub(super) fn respond(&self, client: u64, response: &Response, omits_body: bool) {

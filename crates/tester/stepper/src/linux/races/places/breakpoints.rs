@@ -55,7 +55,7 @@ impl Breakpoints {
         let sites: Vec<_> = file.places_of(learned.clone()).map(|it| code.site(it)).collect();
         Change::Arm.make_all(moment.tracee, &sites);
         let unseen = (0..file.function_count()).map(|it| learned.contains(&it)).collect();
-        let focused = focus.map(|it| file.places_in(it)).unwrap_or_default();
+        let focused = focus.map_or_default(|it| file.places_in(it));
         let spent = (0..focused.len()).collect();
         Self { code, learned, unseen, authored_discoveries: 0, other_discoveries: 0, zones, focused, spent }
     }

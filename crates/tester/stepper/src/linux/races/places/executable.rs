@@ -255,7 +255,7 @@ impl Executable {
         let mut best = None;
         while let Ok(Some(frame)) = frames.next() {
             let Some((file, line)) = frame.location.and_then(|it| it.file.zip(it.line)) else { continue };
-            best = Some(describe(file, line.into(), function)).filter(|_| line > 0);
+            best = (line > 0).then(|| describe(file, line.into(), function));
             if !elf::is_standard_source(file) {
                 break;
             }

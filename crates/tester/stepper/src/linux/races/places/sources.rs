@@ -59,7 +59,7 @@ fn lines_of_dwarf(
     let mut headers = dwarf.units();
     while let Some(header) = headers.next().ok()? {
         let Ok(unit) = dwarf.unit(header) else { continue };
-        let home = unit.comp_dir.as_ref().map(text).unwrap_or_default();
+        let home = unit.comp_dir.as_ref().map_or_default(text);
         let Some(program) = unit
             .line_program
             .clone()

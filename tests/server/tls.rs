@@ -56,6 +56,10 @@ pub(crate) fn client_of(at: SocketAddr, folder: &Path) -> StreamOwned<ClientConn
     let mut authority = RootCertStore::empty();
     let pem = fs::read(folder.join("authority.pem")).expect("it was made");
     authority.add(CertificateDer::from_pem_slice(&pem).expect("a certificate")).expect("it fits");
+    #[expect(
+        deprecated,
+        reason = "it chooses ring, as the servers do; naming that provider is deprecated too"
+    )]
     let config = ClientConfig::builder().with_root_certificates(authority).with_no_client_auth();
     let name = ServerName::IpAddress(at.ip().into());
     StreamOwned::new(ClientConnection::new(Arc::new(config), name).expect("it fits"), connect(at))

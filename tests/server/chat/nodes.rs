@@ -181,7 +181,6 @@ impl Nodes {
 }
 
 impl Drop for Nodes {
-    #[expect(clippy::print_stderr, reason = "the logs of the servers help to explain a failed test")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             for number in 0..self.servers.len() {

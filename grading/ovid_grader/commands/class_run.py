@@ -36,6 +36,7 @@ from ovid_grader.course.overrides import Overrides
 from ovid_grader.intake import class_export, given_submission, uploads
 from ovid_grader.intake.class_export import Export
 from ovid_grader.judge import replay_file
+from ovid_grader.judge.waiting import ENDING_SIGNALS
 from ovid_grader.lab import suite_listing
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.graded_lab import GradedLab
@@ -45,7 +46,6 @@ from ovid_grader.sandbox.work_folder import WorkFolder
 
 Item = TypeVar("Item")
 ALL_GRADED, SOME_OPEN = 0, 1
-SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Interrupted(BaseException):
@@ -76,7 +76,7 @@ class ClassRun:
         """Returns the exit status."""
         if not self.options.dry_run:
             self.results.check_apart_from(self.options.export, self.options.roster)
-        for number in SIGNALS:
+        for number in ENDING_SIGNALS:
             signal.signal(number, _interrupt)
         try:
             with self._held:
@@ -164,7 +164,7 @@ class ClassRun:
                 self._grade_all(tasks, jobs, plan, intake)
             self._decide(entries, decisions)
         finally:
-            for number in SIGNALS:
+            for number in ENDING_SIGNALS:
                 signal.signal(number, signal.SIG_IGN)
             grades, published = self._publish(publisher, postponed)
             changes = [] if options.shard else publisher.changes
@@ -311,6 +311,6 @@ class ClassRun:
 
 
 def _interrupt(number: int, _frame: object) -> None:
-    for each in SIGNALS:
+    for each in ENDING_SIGNALS:
         signal.signal(each, signal.SIG_IGN)
     raise Interrupted(number)

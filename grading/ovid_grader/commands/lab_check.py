@@ -25,6 +25,7 @@ from pathlib import Path
 from ovid_grader.commands import starters, trial_grading
 from ovid_grader.commands.options import program_words
 from ovid_grader.commands.trial_grading import Verdict
+from ovid_grader.judge import waiting
 from ovid_grader.judge.run import CORRECT
 from ovid_grader.lab import episode_plan, lab_model, patches
 from ovid_grader.lab.cases import Case, UsageError
@@ -178,7 +179,7 @@ def _graded(
         futures = [pool.submit(_grade, row, [*options, "--jobs", "1"], every, False, False) for row in few]
         for row, future in zip(few, futures):
             progress.show(f"{row.name}: {len(row.tests)} tests")
-            future.result()
+            waiting.result(future)
             yield row
     finally:
         pool.shutdown(cancel_futures=True)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ovid_grader.commands import trial_grading
 from ovid_grader.commands.trial_grading import Verdict
+from ovid_grader.judge import waiting
 from ovid_grader.lab import mutants, patches
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.lab.graded_lab import GradedLab
@@ -44,7 +45,7 @@ def check(
     try:
         for number, (mutant, future) in enumerate([(each, pool.submit(trials.run, each)) for each in sample]):
             progress.show(f"{number} of {len(sample)} mutants")
-            outcome, detail = future.result()
+            outcome, detail = waiting.result(future)
             outcomes[outcome] += 1
             if outcome == SURVIVED:
                 unexplained += mutant.name not in reasons

@@ -31,6 +31,7 @@ from ovid_grader.judge.findings import INTERRUPTED, SELF_CHECK, Blame, Finding
 from ovid_grader.judge.run import CORRECT, NOT_RUN, TESTERS, Result, Runner
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
 from ovid_grader.judge.tester import Tester, Visit
+from ovid_grader.judge.waiting import ENDING_SIGNALS
 from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.report import reports, stages
 from ovid_grader.sandbox import container, isolation
@@ -39,8 +40,6 @@ from ovid_master import CHECKOUT
 from ovid_master.run.trials import PTRACE
 from ovid_master.system import console, groups
 from ovid_master.system.costs import Costs
-
-ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Interrupted(BaseException):

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import os
 import signal
 import sys
 import time
-from collections.abc import Iterator
 
 from ovid_grader.commands import slurm_work
-from ovid_grader.commands.class_run import SIGNALS
 from ovid_grader.commands.options import at_least_one, positive
 from ovid_grader.course.class_records import hash_values
 from ovid_grader.course.job_array import JobArray, Work, listed
 from ovid_grader.course.slurm_client import ENDED, RESERVED, Slurm, SlurmError
+from ovid_grader.judge import waiting
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.report.progress import Progress
 
@@ -128,7 +126,8 @@ def _connect(work: Work, for_sbatch: list[str]) -> Slurm:
 
 def _run(array: JobArray, poll_seconds: float) -> int | None:
     """Returns the signal that has interrupted the run, if any. No task is left behind."""
-    with _noted_signals() as signals:
+    # An exception could lose the id of a job that was just submitted.
+    with waiting.noted_signals() as signals:
         try:
             array.start()
             while not signals and not array.is_over:
@@ -139,19 +138,3 @@ def _run(array: JobArray, poll_seconds: float) -> int | None:
         finally:
             array.cancel()
     return next(iter(signals), None)
-
-
-@contextlib.contextmanager
-def _noted_signals() -> Iterator[list[int]]:
-    """An exception could lose the id of a job that was just submitted. What nohup ignores stays ignored."""
-    signals: list[int] = []
-    handlers = {
-        number: signal.signal(number, lambda number, _: signals.append(number))
-        for number in SIGNALS
-        if signal.getsignal(number) != signal.SIG_IGN
-    }
-    try:
-        yield signals
-    finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)

@@ -18,12 +18,13 @@ from ovid_grader.commands import lab_choice
 from ovid_grader.commands import options as command_line
 from ovid_grader.commands.call import Call
 from ovid_grader.commands.selection import Selection
-from ovid_grader.commands.single_run import ENDING_SIGNALS, Interrupted, SingleRun
+from ovid_grader.commands.single_run import Interrupted, SingleRun
 from ovid_grader.intake import scripts, working_folder
 from ovid_grader.intake.unpacking import FILES_MAX
 from ovid_grader.judge import run_folder
 from ovid_grader.judge.run import Result, Runner
 from ovid_grader.judge.tester import Tester
+from ovid_grader.judge.waiting import ENDING_SIGNALS
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.report import reports, watch_page
 from ovid_grader.report.watch_terminal import WatchTerminal

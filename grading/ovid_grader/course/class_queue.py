@@ -5,12 +5,13 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from ovid_grader.course.class_entries import Entry
 from ovid_grader.course.class_graders import Graders
 from ovid_grader.course.class_records import Record
+from ovid_grader.judge import waiting
 from ovid_grader.lab.cases import Case
 from ovid_grader.report.progress import Progress
 
@@ -41,12 +42,12 @@ def run(
     tasks_done = tests_done = 0
     pool = ThreadPoolExecutor(workers)
     try:
-        waiting = {pool.submit(grade, task, jobs // workers): task for task in tasks}
-        while waiting:
+        pending = {pool.submit(grade, task, jobs // workers): task for task in tasks}
+        while pending:
             left = time_left(time.monotonic() - started_at, tests_done + graders.tests_done(), tests)
             progress.show(f"{tasks_done} of {len(tasks)} submissions graded{left}")
-            for future in wait(waiting, POLL_SECONDS, FIRST_COMPLETED).done:
-                task = waiting.pop(future)
+            for future in waiting.done(pending, POLL_SECONDS):
+                task = pending.pop(future)
                 tasks_done, tests_done = tasks_done + 1, tests_done + len(task.cases)
                 count = f"{tasks_done:{len(str(len(tasks)))}}/{len(tasks)}"
                 progress.say(f"{count}  {on_done(task, future.result())}")

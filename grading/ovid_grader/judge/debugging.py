@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
-from ovid_grader.judge import holds, search
+from ovid_grader.judge import holds, search, waiting
 from ovid_grader.judge.findings import BREAKPOINT, STOPPED, Blame, Finding
 from ovid_grader.judge.marks import mark_attempt
 from ovid_grader.judge.run import NOT_RUN, WRONG, Result, Runner
@@ -77,7 +77,7 @@ class Debugging:
         # A signal interrupts this thread. The other one must stay, so that the supervisor ends the servers.
         with ThreadPoolExecutor(1) as pool:
             try:
-                return pool.submit(self.tester.visit, case, visit).result()
+                return waiting.result(pool.submit(self.tester.visit, case, visit))
             except BaseException:
                 self.tester.submission.sandboxes.stop()
                 raise

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ovid_grader.judge import decision, silence
+from ovid_grader.judge import decision, silence, waiting
 from ovid_grader.judge.cause import Cause
 from ovid_grader.judge.checks import CORRECT, NOT_RUN, WRONG, Check, Checks
 from ovid_grader.judge.decision import Outcome, Runs, Step
@@ -488,19 +488,18 @@ class Runner:
                 runs, key=lambda run: (run[2].is_hidden, run[1], places[run[2].name])
             ):
                 futures[pool.submit(self._grade_unless_failed, case)] = number, repetition
-            waiting = set(futures)
-            while waiting:
-                self.left = len(waiting)
+            pending = set(futures)
+            while pending:
+                self.left = len(pending)
                 if time.monotonic() > ends_at and not self.is_out_of_time:
                     self._end_run()
-                done, waiting = concurrent.futures.wait(
-                    waiting, timeout=0.2, return_when=concurrent.futures.FIRST_COMPLETED
-                )
+                done = waiting.done(pending, 0.2)
+                pending -= done
                 for future in done:
                     number, future.result().repetition = futures[future]
                     self.finished[number].append(future.result())
-                    on_result(total - len(waiting), total, future.result())
-                on_result(total - len(waiting), total, None)
+                    on_result(total - len(pending), total, future.result())
+                on_result(total - len(pending), total, None)
         except BaseException:
             self.submission.sandboxes.stop()
             for future in futures:

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import platform
 import shutil
@@ -56,16 +57,19 @@ def layers(packages: str, afterwards: str = "") -> list[bytes]:
 def _build(script: str, *arguments: str) -> Path:
     """The folder `new` that the script makes, which is kept for the next call."""
     kept = CACHE / "layers" / hashlib.sha256(repr((script, arguments)).encode()).hexdigest()[:16]
-    if not kept.exists():
-        print(f"installing {arguments[-1]}", flush=True)
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=kept.parent) as folder:
-            Path(folder).chmod(0o755)
-            subprocess.run(
-                ["unshare", "--mount", "sh", "-ec", script, "sh", *arguments], cwd=folder, check=True
-            )
-            _convert_whiteouts(Path(folder, "new"))
-            Path(folder, "new").rename(kept)
+    kept.parent.mkdir(parents=True, exist_ok=True)
+    # The jobs `compose` and `laptop` share layers, and may run side by side.
+    with kept.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not kept.exists():
+            print(f"installing {arguments[-1]}", flush=True)
+            with tempfile.TemporaryDirectory(dir=kept.parent) as folder:
+                Path(folder).chmod(0o755)
+                subprocess.run(
+                    ["unshare", "--mount", "sh", "-ec", script, "sh", *arguments], cwd=folder, check=True
+                )
+                _convert_whiteouts(Path(folder, "new"))
+                Path(folder, "new").rename(kept)
     return kept
 
 

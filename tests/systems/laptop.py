@@ -147,7 +147,8 @@ class Course:
         assert ours == theirs and inside["score"] == outside["score"], (ours, theirs, said)
         # Debian's Python differs from this machine's, and the compilers are the same.
         notes = [[finding["kind"] for finding in each["findings"]] for each in (inside, outside)]
-        assert notes == [["other_runtime"] * (self.language == "python"), []], (notes, said)
+        runtime = ["other_runtime"] * (self.language == "python")
+        assert notes == [["self_check", *runtime], ["self_check"]], (notes, said)
         print(f"as user {user}: {inside['correct']} correct and {inside['wrong']} wrong on both", flush=True)
         return ours
 

@@ -242,7 +242,7 @@ impl<const N: usize> Encoded for Box<[u32; N]> {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
         let mut numbers = Self::new([0; N]);
-        for number in &mut numbers {
+        for number in &mut *numbers {
             *number = reader.read()?;
         }
         Ok(numbers)

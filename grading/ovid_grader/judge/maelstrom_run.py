@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import shlex
 import threading
 from collections import Counter
@@ -40,6 +41,8 @@ from ovid_master.system.text import printable
 
 SAID_LINES = 8
 INTERRUPTED = "The run was interrupted."
+# In a run without a verdict, only the findings about answers that are missing at the end have these words.
+FINAL_READS = re.compile("final (read|poll)")
 VIRTUAL_TIME = "--virtual-time"
 # Holding threads would distort these figures.
 LATENCIES = {"median", "maximum"}
@@ -236,7 +239,7 @@ def judge(
         return replace(attempt, findings=[Finding(INTERNAL, text, Blame.ENVIRONMENT)])
     if "stopped" in result:
         return Attempt.stopped(result["stopped"])
-    attempt = _of_result(attempt, result, outcome.status == 0, below)
+    attempt = _of_result(attempt, result, outcome.status == 0, below, is_search)
     if is_search and not (attempt.correct or attempt.undecided or _is_mistake(result)):
         attempt.undecided = _shown(
             "\n".join(["no answer was wrong, but some were missing", *result["findings"]])
@@ -248,7 +251,7 @@ def judge(
 
 
 def _of_result(
-    attempt: Attempt, result: dict[str, Any], is_valid: bool, below: dict[str, float | None]
+    attempt: Attempt, result: dict[str, Any], is_valid: bool, below: dict[str, float | None], is_search: bool
 ) -> Attempt:
     # Students may read the summary. The headline would tell them the teacher's seed.
     attempt.came = "\n".join([result["summary"], *result["findings"], result["details"]])
@@ -263,7 +266,9 @@ def _of_result(
         attempt.correct = all(finding.blame is Blame.NOBODY for finding in attempt.findings)
         return attempt
     texts = result["findings"] or [result["summary"]]
-    if _is_undecided(result["results"]) and not (attempt.virtual and attempt.virtual.obstacle(True)):
+    # A node that leaves the final reads unanswered has itself kept the checker from deciding.
+    is_undecided = _is_undecided(result["results"]) and (is_search or not any(map(FINAL_READS.search, texts)))
+    if is_undecided and not (attempt.virtual and attempt.virtual.obstacle(True)):
         attempt.undecided = _shown("\n".join(["nothing failed, but the checker could not decide", *texts]))
         return attempt
     attempt.findings = [Finding(INVALID, _shown(text), Blame.SUBMISSION) for text in texts]

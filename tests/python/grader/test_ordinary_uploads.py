@@ -39,6 +39,30 @@ for line in sys.stdin:
         values[body["key"]] = body.get("to", body.get("value"))
     print(json.dumps(dict(src=message["dest"], dest=message["src"], body=answer)), flush=True)
 """
+# It is correct until it stops answering.
+HANGING = """#!/usr/bin/python3 -S
+import json, sys
+added, logs, committed = [], {}, {}
+for line, _ in zip(sys.stdin, range(100)):
+    message = json.loads(line)
+    body = message["body"]
+    answer = dict(type=body["type"] + "_ok", in_reply_to=body["msg_id"])
+    if body["type"] == "add":
+        added.append(body.get("element", body.get("delta")))
+    elif body["type"] == "read":
+        answer["value"] = added if "WORKLOAD" == "g-set" else sum(added)
+    elif body["type"] == "send":
+        logs.setdefault(body["key"], []).append(body["msg"])
+        answer["offset"] = len(logs[body["key"]]) - 1
+    elif body["type"] == "poll":
+        answer["msgs"] = {key: [*enumerate(logs.get(key, []))][at:] for key, at in body["offsets"].items()}
+    elif body["type"] == "commit_offsets":
+        committed.update({key: max(at, committed.get(key, 0)) for key, at in body["offsets"].items()})
+    elif body["type"] == "list_committed_offsets":
+        answer["offsets"] = {key: committed[key] for key in body["keys"] if key in committed}
+    print(json.dumps(dict(src=message["dest"], dest=message["src"], body=answer)), flush=True)
+sys.stdin.read()
+"""
 LITTLE_MEMORY = "--memory-limit-mib=250"
 FALLBACK = "cannot be replayed: in virtual time, reached the memory limit"
 
@@ -97,13 +121,24 @@ class TimedNode(WithNode):
 
 
 class UnknownVerdict(InSandbox):
-    def test_a_checker_that_gives_up_blames_no_student(self):
-        lab = write(self.folder / "lab", {"challenges.json": json.dumps({"1": {"run": FEW_REQUESTS}})})
-        node = write(self.folder / "mine", {"node": STORE}) / "node"
+    def grade_node(self, run, source):
+        lab = write(self.folder / "lab", {"challenges.json": json.dumps({"1": {"run": run}})})
+        node = write(self.folder / "mine", {"node": source}) / "node"
         node.chmod(0o755)
-        done = grade(node.parent, "--lab", lab, DEFAULT_CLOCK, env={**os.environ, "OVID_BIN": OVID})
-        self.assertIn("1/valid not run (undecided", done.stdout)
-        self.assertIn("cas requests", done.stdout)
+        return grade(node.parent, "--lab", lab, DEFAULT_CLOCK, env={**os.environ, "OVID_BIN": OVID}).stdout
+
+    def test_a_checker_that_gives_up_blames_no_student(self):
+        said = self.grade_node(FEW_REQUESTS, STORE)
+        self.assertIn("1/valid not run (undecided", said)
+        self.assertIn("cas requests", said)
+
+    def test_a_node_that_hangs_before_the_final_reads_is_wrong(self):
+        for workload in ("g-set", "g-counter", "kafka"):
+            with self.subTest(workload):
+                run = f"-w {workload} --node-count 1 --rate 100 --time-limit 2"
+                said = self.grade_node(run, HANGING.replace("WORKLOAD", workload))
+                self.assertIn("1/valid wrong", said)
+                self.assertRegex(said, "final (read|poll)")
 
 
 @unittest.skipUnless(platform.machine() == "x86_64", "the emulated restrictions need x86-64")

@@ -36,6 +36,15 @@ impl Rng {
         self.0.next_u64()
     }
 
+    /// Returns `LEN` random bytes. Each eight of them are one [`number`](Self::number), in big-endian order.
+    #[doc(hidden)]
+    pub fn bytes<const LEN: usize>(&mut self) -> [u8; LEN] {
+        const { assert!(LEN.is_multiple_of(8)) };
+        let mut bytes = [0; LEN];
+        bytes.as_chunks_mut().0.fill_with(|| self.number().to_be_bytes());
+        bytes
+    }
+
     /// Returns a random number below `limit`, or zero if `limit` is zero.
     ///
     /// This uses the multiply-shift method without rejection (Lemire, "Fast Random Integer Generation in an

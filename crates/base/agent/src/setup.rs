@@ -193,14 +193,7 @@ impl<'a> Setup<'a> {
     ///
     /// Do not use [`Setup::rng`] for keys: its seed has only 64 bits and appears in the log output.
     pub fn secret(&self) -> [u8; 32] {
-        self.secret.unwrap_or_else(|| {
-            let mut rng = self.rng();
-            let mut secret = [0; 32];
-            for chunk in secret.as_chunks_mut::<8>().0 {
-                chunk.copy_from_slice(&rng.number().to_be_bytes());
-            }
-            secret
-        })
+        self.secret.unwrap_or_else(|| self.rng().bytes())
     }
 
     /// Returns the Unix time in milliseconds at [`Time::ZERO`], when the host's clock started, or 0 if the

@@ -228,7 +228,7 @@ impl Client {
     /// Creates a disconnected client; call [`Client::connect`] next. `rng` must have a different seed for
     /// each client, because the id of the client instance is drawn from it.
     pub(crate) fn new(options: ClientOptions, mut rng: Rng) -> Self {
-        let instance = new_instance(&mut rng);
+        let instance = ClientInstance(rng.bytes());
         let (servers, must_register) = (options.servers.clone(), options.register);
         let send_queue = SendQueue::new(options.window);
         Self {
@@ -363,11 +363,4 @@ impl Client {
         }
         self.frames.clear();
     }
-}
-
-fn new_instance(rng: &mut Rng) -> ClientInstance {
-    let mut bytes = [0; 16];
-    bytes[..8].copy_from_slice(&rng.number().to_be_bytes());
-    bytes[8..].copy_from_slice(&rng.number().to_be_bytes());
-    ClientInstance(bytes)
 }

@@ -87,11 +87,7 @@ impl Network {
             events.reply(Event::Fail { command: "REGISTER", code, about, text });
             return Progress::Done;
         }
-        let mut salt = [0; 16];
-        for chunk in salt.as_chunks_mut::<8>().0 {
-            chunk.copy_from_slice(&self.rng.number().to_le_bytes());
-        }
-        let work = Work::HashPassword { password, salt, cost: self.cost };
+        let work = Work::HashPassword { password, salt: self.rng.bytes(), cost: self.cost };
         self.compute(Check::Register { client, name }, work)
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 
-use super::{Client, ClientEvent, ClientOptions, ClientOutput, new_instance};
+use super::{Client, ClientEvent, ClientInstance, ClientOptions, ClientOutput};
 use crate::proto::{ErrorCode, Login, Position, Route, User, Welcome, route, user};
 
 /// The state of the connection.
@@ -192,7 +192,7 @@ impl Client {
     }
 
     fn renew_instance(&mut self) {
-        self.instance = new_instance(&mut self.rng);
+        self.instance = ClientInstance(self.rng.bytes());
         for ticket in self.send_queue.renumber() {
             let why = "it is unknown whether the message was accepted".to_owned();
             self.emit(ClientEvent::Refused { ticket, code: ErrorCode::ClientForgotten, why });

@@ -372,11 +372,7 @@ impl Front {
     }
 
     fn hash_work(&mut self, password: Secret) -> Work {
-        let mut salt = [0; 16];
-        for chunk in salt.as_chunks_mut::<8>().0 {
-            chunk.copy_from_slice(&self.rng.number().to_le_bytes());
-        }
-        Work::HashPassword { password, salt, cost: self.settings.password }
+        Work::HashPassword { password, salt: self.rng.bytes(), cost: self.settings.password }
     }
 }
 

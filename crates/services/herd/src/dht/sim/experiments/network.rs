@@ -327,12 +327,7 @@ impl Network {
 
 impl Host {
     fn new(host: u32, life: u32, contacts: Vec<SocketAddr>, now: Time, rng: &mut Rng) -> Self {
-        let mut seed = [0; 32];
-        seed.as_chunks_mut::<8>()
-            .0
-            .iter_mut()
-            .for_each(|chunk| chunk.copy_from_slice(&rng.number().to_be_bytes()));
-        let key = NodeKey::find(Scheme::StandIn, 0, seed);
+        let key = NodeKey::find(Scheme::StandIn, 0, rng.bytes());
         // Use random public addresses, which rarely share a /24 prefix.
         let [a, b, c, d, ..] = rng.number().to_be_bytes();
         let ip = Ipv4Addr::new(11 + a % 80, b, c, d);

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import re
 import shlex
 import threading
 from collections import Counter
@@ -40,9 +39,6 @@ from ovid_master.system import own_program, process
 from ovid_master.system.text import printable
 
 SAID_LINES = 8
-INTERRUPTED = "The run was interrupted."
-# In a run without a verdict, only the findings about answers that are missing at the end have these words.
-FINAL_READS = re.compile("final (read|poll)")
 VIRTUAL_TIME = "--virtual-time"
 # Holding threads would distort these figures.
 LATENCIES = {"median", "maximum"}
@@ -267,7 +263,7 @@ def _of_result(
         return attempt
     texts = result["findings"] or [result["summary"]]
     # A node that leaves the final reads unanswered has itself kept the checker from deciding.
-    is_undecided = _is_undecided(result["results"]) and (is_search or not any(map(FINAL_READS.search, texts)))
+    is_undecided = _is_undecided(result) and (is_search or not result["lacks_final_reads"])
     if is_undecided and not (attempt.virtual and attempt.virtual.obstacle(True)):
         attempt.undecided = _shown("\n".join(["nothing failed, but the checker could not decide", *texts]))
         return attempt
@@ -283,14 +279,13 @@ def _of_result(
 
 def _is_mistake(result: dict[str, Any]) -> bool:
     """Whether a run counts in the search. Correct nodes may fail requests in a short run with much contention."""
-    results = result["results"]
-    has_wrong_answer = any(finding["operations"] for finding in results["findings"])
-    return has_wrong_answer or bool(result["trouble"]) or INTERRUPTED in results["remarks"]
+    has_wrong_answer = any(finding["operations"] for finding in result["results"]["findings"])
+    return has_wrong_answer or bool(result["trouble"] or result["is_interrupted"])
 
 
-def _is_undecided(results: dict[str, Any]) -> bool:
+def _is_undecided(result: dict[str, Any]) -> bool:
     """Whether a whole run has shown neither a mistake nor its absence. A node can interrupt a run on purpose."""
-    return results.get("valid") == "unknown" and INTERRUPTED not in results["remarks"]
+    return result["results"].get("valid") == "unknown" and not result["is_interrupted"]
 
 
 def _shown(text: str) -> str:

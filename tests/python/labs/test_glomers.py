@@ -43,6 +43,8 @@ VALID = {
     "results": RESULTS,
     "replay": None,
     "trouble": None,
+    "is_interrupted": False,
+    "lacks_final_reads": False,
 }
 
 

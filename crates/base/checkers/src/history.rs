@@ -127,14 +127,19 @@ pub struct Finding {
 pub struct Verdict {
     pub validity: Validity,
     pub findings: Vec<Finding>,
+    /// Whether a node has left the final reads unanswered. An unknown result is then the node's doing, and
+    /// otherwise that of the run's size or of the checker's limits.
+    pub lacks_final_reads: bool,
     /// The checker's statistics, by name.
     pub figures: Map<String, Value>,
 }
 
 impl Verdict {
-    /// Adds the result of a further check that has not passed. A violation outranks an unknown result.
+    /// Adds the result of a further check of the final reads. It is unknown if they were not answered, and a
+    /// violation outranks that.
     #[doc(hidden)]
     pub fn add(&mut self, validity: Validity, finding: Finding) {
+        self.lacks_final_reads |= validity == Validity::Unknown;
         if validity == Validity::Invalid && self.validity != Validity::Invalid {
             self.findings.insert(0, finding);
         } else {

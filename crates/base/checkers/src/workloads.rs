@@ -47,6 +47,7 @@ struct Report {
     violations: SortedMap<&'static str, u64>,
     /// Reasons why the history is inconclusive and may hide violations.
     inconclusive_findings: Vec<Finding>,
+    lacks_final_reads: bool,
     figures: Map<String, Value>,
 }
 
@@ -67,6 +68,12 @@ impl Report {
         }
     }
 
+    /// Records that the history is inconclusive because a node has not answered a final read.
+    fn unanswered(&mut self, what: String, operations: Vec<usize>) {
+        self.lacks_final_reads = true;
+        self.inconclusive(what, operations);
+    }
+
     fn figure(&mut self, name: &str, value: impl Into<Value>) {
         self.figures.insert(name.to_owned(), value.into());
     }
@@ -83,7 +90,12 @@ impl Report {
             self.figures.insert("mistakes".to_owned(), Value::Object(violations.collect()));
         }
         self.findings.append(&mut self.inconclusive_findings);
-        Verdict { validity, findings: self.findings, figures: self.figures }
+        Verdict {
+            validity,
+            findings: self.findings,
+            lacks_final_reads: self.lacks_final_reads,
+            figures: self.figures,
+        }
     }
 }
 

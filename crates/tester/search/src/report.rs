@@ -13,6 +13,8 @@ pub struct Report {
     pub validity: Validity,
     /// Whether the history itself shows a violation.
     pub has_violation: bool,
+    /// See [`Verdict::lacks_final_reads`].
+    pub lacks_final_reads: bool,
     pub(crate) has_sanitizer_failure: bool,
     /// Why the run was aborted.
     pub trouble: Option<String>,
@@ -45,9 +47,14 @@ impl Report {
     /// `verdict` is that of the history, if the run has one. `is_final` says that no further request could
     /// have changed it.
     pub fn new(title: String, seed: u64, verdict: Option<(Verdict, bool)>, end: End<'_>) -> Self {
-        let empty =
-            || (Verdict { validity: Validity::Valid, findings: Vec::new(), figures: Map::new() }, false);
-        let (Verdict { validity, mut findings, figures }, is_final) = verdict.unwrap_or_else(empty);
+        let empty = Verdict {
+            validity: Validity::Valid,
+            findings: Vec::new(),
+            lacks_final_reads: false,
+            figures: Map::new(),
+        };
+        let (Verdict { validity, mut findings, lacks_final_reads, figures }, is_final) =
+            verdict.unwrap_or((empty, false));
         if end.trouble.is_some() && validity != Validity::Invalid {
             // After an abort, findings about missing final reads add no information.
             findings.clear();
@@ -56,6 +63,7 @@ impl Report {
             title,
             validity,
             has_violation: validity == Validity::Invalid,
+            lacks_final_reads,
             has_sanitizer_failure: false,
             trouble: end.trouble.map(str::to_owned),
             is_interrupted: end.is_interrupted,

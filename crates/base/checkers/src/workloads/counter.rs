@@ -41,10 +41,10 @@ pub fn counter(history: &[Operation<CounterCall, i64>], present: &[u32]) -> Verd
         }
     }
     if reads.is_empty() {
-        report.inconclusive(format!("No node answered a final read. {MAELSTROM_ACCEPTS}"), Vec::new());
+        report.unanswered(format!("No node answered a final read. {MAELSTROM_ACCEPTS}"), Vec::new());
     } else {
         for node in present.iter().filter(|node| !reads.iter().any(|(_, read, _)| read.node == **node)) {
-            report.inconclusive(format!("n{node} never answered the final read."), Vec::new());
+            report.unanswered(format!("n{node} never answered the final read."), Vec::new());
         }
     }
     report.figure("acknowledged_sum", acknowledged);

@@ -168,8 +168,9 @@ impl Log {
                 _ if self.was_read_at_the_end => report.violation("unseen", || {
                     finding(format!("{sent}. No poll returned it, not even at the end."), [known.by])
                 }),
-                _ => report
-                    .inconclusive(format!("{sent}. No final poll of that key succeeded."), vec![known.by]),
+                _ => {
+                    report.unanswered(format!("{sent}. No final poll of that key succeeded."), vec![known.by])
+                }
             }
         }
     }

@@ -28,7 +28,7 @@ pub fn set(history: &[SetOperation], present: &[u32]) -> Verdict {
         let last = reads.iter().rfind(|read| read.is_last && read.operation.node == *node);
         match last {
             Some(read) => elements.find_lost(&mut report, read),
-            None => report.inconclusive(format!("n{node} never answered the final read."), Vec::new()),
+            None => report.unanswered(format!("n{node} never answered the final read."), Vec::new()),
         }
         answered += usize::from(last.is_some());
     }

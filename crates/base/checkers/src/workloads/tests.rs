@@ -65,7 +65,8 @@ fn final_reads_must_return_the_sum() {
         (0..20).filter(|value| count(&[10], &[5, -1, -1], &[*value]).validity == Validity::Valid).collect();
     assert_eq!(possible, [8, 9, 10, 13, 14, 15]);
 
-    assert_eq!(count(&[2], &[i64::MAX, i64::MIN], &[7]).validity, Validity::Unknown);
+    let too_large = count(&[2], &[i64::MAX, i64::MIN], &[7]);
+    assert_eq!((too_large.validity, too_large.lacks_final_reads), (Validity::Unknown, false));
     let refused = [operation(CounterCall::Add(1), Outcome::Failed("busy".to_owned()))];
     assert_eq!(counter(&refused, &[]).validity, Validity::Unknown);
 }
@@ -77,7 +78,8 @@ fn a_counter_without_a_last_read_is_unknown() {
     assert_eq!(counter(&early, &[1]).validity, Validity::Unknown);
     let one = [operation(CounterCall::Read { last: true }, Outcome::Ok(0))];
     assert_eq!(counter(&one, &[1]).validity, Validity::Valid);
-    assert_eq!(counter(&one, &[1, 2]).validity, Validity::Unknown);
+    let unanswered = counter(&one, &[1, 2]);
+    assert_eq!((unanswered.validity, unanswered.lacks_final_reads), (Validity::Unknown, true));
 }
 
 #[test]

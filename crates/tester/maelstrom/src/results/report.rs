@@ -114,6 +114,8 @@ pub(crate) fn print_for_grader(report: &Report, run: &Run, replay: Option<&Value
         "findings": report.shown_findings().collect::<Vec<_>>(),
         "details": details(report, run).join("\n"),
         "trouble": report.trouble,
+        "is_interrupted": report.is_interrupted,
+        "lacks_final_reads": report.lacks_final_reads,
         "results": report.json(),
         "replay": replay,
     });

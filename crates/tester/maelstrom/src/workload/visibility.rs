@@ -101,9 +101,8 @@ impl Visibility {
         };
         let what = format!("No transaction read a write {whose}");
         if finished.len() < needed {
-            verdict.validity = Validity::Unknown;
             let what = format!("{what}, and the final reads were not answered.");
-            return verdict.findings.push(Finding { what, operations: Vec::new() });
+            return verdict.add(Validity::Unknown, Finding { what, operations: Vec::new() });
         }
         let is_ok = |index: &usize| matches!(history[*index].outcome, Outcome::Ok(_));
         let last_read = (0..history.len()).rfind(is_ok);

@@ -18,7 +18,6 @@ import shlex
 import shutil
 import tempfile
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -174,7 +173,7 @@ def _graded(
         progress.show(f"{row.name}: all tests")
         _grade(row, options, every, True, is_chatroom and row.name == SOLUTION)
         yield row
-    pool = ThreadPoolExecutor(jobs)
+    pool = waiting.Pool(jobs)
     try:
         futures = [pool.submit(_grade, row, [*options, "--jobs", "1"], every, False, False) for row in few]
         for row, future in zip(few, futures):

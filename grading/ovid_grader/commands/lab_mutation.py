@@ -7,7 +7,6 @@ import json
 import shutil
 import tempfile
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -41,7 +40,7 @@ def check(
     progress.show("the reference: all tests")
     trials.grade_reference(jobs)
     outcomes, unexplained = Counter[str](), 0
-    pool = ThreadPoolExecutor(jobs)
+    pool = waiting.Pool(jobs)
     try:
         for number, (mutant, future) in enumerate([(each, pool.submit(trials.run, each)) for each in sample]):
             progress.show(f"{number} of {len(sample)} mutants")

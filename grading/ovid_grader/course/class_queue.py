@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from ovid_grader.course.class_entries import Entry
@@ -40,7 +39,7 @@ def run(
     workers = max(1, min(len(tasks), math.ceil(jobs / JOBS_PER_SUBMISSION)))
     started_at, tests = time.monotonic(), sum(len(task.cases) for task in tasks)
     tasks_done = tests_done = 0
-    pool = ThreadPoolExecutor(workers)
+    pool = waiting.Pool(workers)
     try:
         pending = {pool.submit(grade, task, jobs // workers): task for task in tasks}
         while pending:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 from ovid_grader.judge import holds, search, waiting
@@ -75,7 +74,7 @@ class Debugging:
     def _visit(self, case: Case, visit: Visit) -> Attempt:
         assert not case.is_hidden and case.seed is not None
         # A signal interrupts this thread. The other one must stay, so that the supervisor ends the servers.
-        with ThreadPoolExecutor(1) as pool:
+        with waiting.Pool(1) as pool:
             try:
                 return waiting.result(pool.submit(self.tester.visit, case, visit))
             except BaseException:

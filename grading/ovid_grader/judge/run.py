@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import concurrent.futures
 import dataclasses
 import os
 import statistics
@@ -472,7 +471,7 @@ class Runner:
         self.finished: dict[int, list[Result]] = {number: [] for number in range(len(cases))}
         self.trial = self.tester.trial(cases)
         total = self.left = len(cases) * self.settings.repeat
-        pool = concurrent.futures.ThreadPoolExecutor(self.settings.jobs)
+        pool = waiting.Pool(self.settings.jobs)
         futures = {}
         self.order = sorted(self.order or cases, key=lambda case: case.is_hidden)
         places = {case.name: place for place, case in enumerate(self.order)}

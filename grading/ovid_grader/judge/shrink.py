@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from ovid_grader.judge import waiting
 from ovid_master.script import faults, lab_file, labs, survey
 from ovid_master.script.script import PACE, Command, Mistake, read_through
 
@@ -73,8 +73,8 @@ class Shrinker:
             if (rest := self.without(lines, part)) is not None and tuple(rest) not in tried:
                 tried.add(tuple(rest))
                 new.append((part, rest))
-        with ThreadPoolExecutor(self.jobs) as pool:
-            results = list(pool.map(self.fails_at, (rest for _, rest in new)))
+        with waiting.Pool(self.jobs) as pool:
+            results = pool.results(self.fails_at, (rest for _, rest in new))
         return [(part, rest[:at]) for (part, rest), at in zip(new, results) if at]
 
     def without(self, lines: list[str], steps: Steps) -> list[str] | None:

@@ -10,9 +10,9 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
+from ovid_grader.judge import waiting
 from ovid_grader.judge.shrink import Shrinker, without_vain_waits
 from ovid_master.run.strikes import spread
 from ovid_master.script import faults, lab_file, labs
@@ -67,14 +67,14 @@ def _search(
     rng: random.Random,
 ) -> Failure:
     ends_at, seed, misses = shrinker.clock() + shrinker.seconds, best.seed, 0
-    with ThreadPoolExecutor(shrinker.jobs) as pool:
+    with waiting.Pool(shrinker.jobs) as pool:
         while len(best.lines) > SHORT_LINES and shrinker.clock() < ends_at and misses < misses_max:
             steps = shrinker.steps(best.lines)
             scripts = (_variant(shrinker, best.lines, steps, rng) for _ in range(10 * BATCH))
             batch = [Failure(each, seed) for each in scripts if each][:BATCH]
             if not batch:
                 break
-            results = zip(batch, pool.map(fails_at, batch))
+            results = zip(batch, pool.results(fails_at, batch))
             found = [Failure(each.lines[:at], each.seed) for each, at in results if at]
             best = min([best, *found], key=lambda each: len(each.lines))
             misses = 0 if found else misses + 1

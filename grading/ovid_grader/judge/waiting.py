@@ -1,7 +1,7 @@
-"""Waits for other threads in a thread that Ctrl-C may interrupt.
+"""Starts and waits for other threads in a thread that Ctrl-C may interrupt.
 
 `concurrent.futures` keeps its locks if a signal's handler raises inside it, and the workers then wait forever. So
-these functions run the handler only between two short waits.
+the handler runs only between its calls, and each wait is short.
 """
 
 from __future__ import annotations
@@ -10,21 +10,37 @@ import contextlib
 import signal
 import threading
 import time
-from collections.abc import Collection, Iterator
-from concurrent.futures import FIRST_COMPLETED, Future, wait
+from collections.abc import Callable, Collection, Iterable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from typing import TypeVar
 
+S = TypeVar("S")
 T = TypeVar("T")
+
+
+class Pool(ThreadPoolExecutor):
+    def submit(self, function: Callable[..., T], /, *arguments: object, **keywords: object) -> Future[T]:
+        with _deferred_signals():
+            return super().submit(function, *arguments, **keywords)
+
+    def results(self, function: Callable[[S], T], items: Iterable[S]) -> list[T]:
+        """Like `map`. After an exception, no further item starts."""
+        futures: list[Future[T]] = []
+        try:
+            futures.extend(self.submit(function, item) for item in items)
+            return [result(future) for future in futures]
+        finally:
+            with _deferred_signals():
+                for future in futures:
+                    future.cancel()
 
 
 def done(futures: Collection[Future[T]], seconds: float) -> set[Future[T]]:
     """Those that are done, as soon as there is one or after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:
-        with noted_signals() as signals:
+        with _deferred_signals():
             found = wait(futures, min(seconds, SLICE_SECONDS), FIRST_COMPLETED).done
-        if signals:
-            signal.raise_signal(signals[0])
         if found or time.monotonic() >= deadline:
             return found
 
@@ -49,6 +65,14 @@ def noted_signals() -> Iterator[list[int]]:
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
+
+
+@contextlib.contextmanager
+def _deferred_signals() -> Iterator[None]:
+    with noted_signals() as signals:
+        yield
+    if signals:
+        signal.raise_signal(signals[0])
 
 
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

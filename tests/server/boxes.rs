@@ -188,6 +188,10 @@ impl Boxes {
 pub(crate) const KVS: &str = r#"
     "store": {"type": "kvs", "box": "{0}", "attrs": {"log": "local"}},
     "client": {"type": "client", "box": "{1}", "routes": {"kvs": {"store": 1}}}"#;
+/// A terminal on each of two boxes, which receives what the other is given.
+const TERMINALS: &str = r#"
+    "a": {"type": "tty", "box": "{0}", "routes": {"app": {"b": 1}}},
+    "b": {"type": "tty", "box": "{1}", "routes": {"app": {"a": 1}}}"#;
 
 #[test]
 fn acknowledged_writes_of_a_store_survive_a_kill() {
@@ -294,10 +298,7 @@ fn up_starts_all_boxes_and_leaves_no_processes() {
 
 #[test]
 fn an_agent_can_be_attached_to_standard_input_and_a_box_stopped_by_a_command() {
-    let mut boxes = Boxes::new(
-        2,
-        r#""a": {"type": "tty", "box": "{0}", "routes": {"app": {"b": 1}}}, "b": {"type": "tty", "box": "{1}", "routes": {"app": {"a": 1}}}"#,
-    );
+    let mut boxes = Boxes::new(2, TERMINALS);
     let mut one = boxes.command(&["run", "grid.json", &boxes.address(0), "--attach", "a"]);
     let (process, mut console) = Console::start(&mut one);
     boxes.running.insert(0, process);
@@ -314,6 +315,21 @@ fn an_agent_can_be_attached_to_standard_input_and_a_box_stopped_by_a_command() {
     }
     let trace = fs::read_to_string(boxes.folder.path().join("two.jsonl")).expect("written");
     assert!(trace.contains("hello from b") && trace.trim_end().ends_with(r#""event":"stop"}"#), "{trace}");
+}
+
+#[test]
+fn a_message_between_boxes_can_have_nearly_4_mib() {
+    let mut boxes = Boxes::new(2, TERMINALS);
+    boxes.start(0, &[]);
+    boxes.start(1, &[]);
+    let (mut sender, mut receiver) = (boxes.attach(0, "a"), boxes.attach(1, "b"));
+    wait_until("the boxes have found each other", || {
+        boxes.control_session(0).ask("status").contains("\"alive\"")
+    });
+    assert!(sender.ask(&"x".repeat((4 << 20) + 1)).starts_with("error length"));
+    let line = "y".repeat((4 << 20) - 1024);
+    sender.send(&line);
+    assert!(receiver.answer() == line);
 }
 
 #[test]

@@ -411,30 +411,55 @@ class Debuggers(WithServer):
         process.send_signal(signal.SIGINT)
         self.assertEqual(process.wait(120), 2)
 
-    def test_the_manual_takes_a_failure_of_beanstalkd_to_its_line(self):
-        """A stripped beanstalkd, such as Debian's, gives all the output but that with names and lines."""
+
+def blocks_of(page):
+    """The lines of each block that shows output."""
+    text = (CHECKOUT / page).read_text()
+    return [it.splitlines() for it in re.findall(r"(?s)```(?:console|text)\n(.*?)```", text)]
+
+
+def pattern(lines):
+    return "(?s)" + ".*".join(re.escape(it).replace(r"\.\.\.", ".*") for it in lines)
+
+
+class Beanstalkd(WithServer):
+    """The failure that the README and the manual show."""
+
+    page = "docs/build/debugging.md"
+
+    def setUp(self):
+        super().setUp()
         self.require("beanstalkd")
-        self.require("gdb")
-        has_lines = b".debug_line" in Path(shutil.which("beanstalkd")).read_bytes()
         shutil.copytree(EXAMPLES / "beanstalkd", self.folder, dirs_exist_ok=True)
-        page = (CHECKOUT / "docs/build/debugging.md").read_text()
-        report, files, attach, session = (
-            it.splitlines() for it in re.findall(r"(?s)```(?:console|text)\n(.*?)```", page)
-        )
-        shown = self.report("lost.toml", "--seeds=100", status=1)["shown"]
+
+    def test_a_stripped_program_gives_the_cause_without_names_and_lines(self):
+        programs = self.folder / "bin"
+        programs.mkdir()
+        subprocess.run(["strip", "-o", programs / "beanstalkd", shutil.which("beanstalkd")], check=True)
+        shown = self.report("lost.toml", status=1, PATH=f"{programs}:{os.environ['PATH']}")["shown"]
+        stripped = ["Cause: n1 was killed between two calls", "delete binlog", *blocks_of(self.page)[0][8:]]
+        self.assertRegex(shown["text"], pattern(stripped))
+        self.assertNotIn("moveone", shown["text"])
+
+    def test_the_manual_takes_the_failure_to_its_line(self):
+        self.require("gdb")
+        if b".debug_line" not in Path(shutil.which("beanstalkd")).read_bytes():
+            self.skipTest("beanstalkd is stripped; .ci/tools builds one that is not")
+        report, files, attach, session = blocks_of(self.page)
+        shown = self.report("lost.toml", status=1)["shown"]
 
         def words(block):
             rest = re.split(r"after:n1@[\d.]+", block[0])[1]
             return shlex.split(f"{shown['replay']} --stop-at {shown['cause']['moment']} {rest}")[2:]
 
-        def pattern(lines):
-            return "(?s)" + ".*".join(re.escape(it).replace(r"\.\.\.", ".*") for it in lines)
-
-        stripped = ["Cause: n1 was killed between two calls", "delete binlog", *report[8:]]
-        self.assertRegex(shown["text"], pattern(report[1:] if has_lines else stripped))
+        self.assertRegex(shown["text"], pattern(report[1:]))
+        # The numbers of the files, the seed and the fault's moment depend on the build.
+        front_page = [re.sub(r"(binlog\.|--seed ).*", r"\1", it) for it in blocks_of("README.md")[0][1:]]
+        self.assertRegex(
+            shown["text"], pattern(it.replace("examples/systems/beanstalkd/", "") for it in front_page)
+        )
         self.assertRegex(self.ovid(*words(files), status=2), pattern(files[1:]))
         process, text, address = self.attach(*words(attach))
-        session = session if has_lines else session[:3]
         typed = [f"target remote {address}", *(it[6:] for it in session if it.startswith("(gdb) ")), "detach"]
         shown = subprocess.check_output(
             ["gdb", "-nx", "-batch", *(f"-ex={it}" for it in typed)], stderr=subprocess.STDOUT, text=True

@@ -115,7 +115,7 @@ $(python-tests) $(addprefix python/,$(sweep-files)): python/%: $(build)
 python/ports: $(build)
 	$(with-ovid)
 	python3 tests/python/run.py $(port-files)
-python/test_docs python/test_cycles python/test_layers: private inputs = .
+python/test_docs python/test_stops python/test_cycles python/test_layers: private inputs = .
 python/client: $(build)
 	$(with-ovid)
 	cd clients/python && PYTHONPATH=src ../../$(python) -m unittest discover -v -s tests
@@ -185,9 +185,9 @@ first-seed = $(call size,1,$(seed)000)
 $(if $(is-soak),$(eval minutes = 120))
 
 # The README's first command, which builds the reduced program.
-grade/readme: private inputs = $(tester)
+grade/readme: private inputs = $(tester) .ci/oldest-python
 grade/readme: build/release
-	python3 grading/grading.py
+	.ci/oldest-python python3 grading/grading.py
 
 # For the other labs, a release has the same submissions in `reference`, `own` and `platform`.
 checked-labs = $(addprefix lab/,shards $(call size,,$(labs) chatroom glomers))
@@ -332,9 +332,10 @@ lint/arm64: tools
 
 # The wheels with their own optimised builds are left to the soak.
 packages = $(addprefix package/,$(call size,git deb wheels,crates tester wheel student))
-package/%: private inputs = $(program) .ci/packages .ci/service
+package/%: private inputs = $(program) docs/start .ci/packages .ci/service .ci/oldest-python
+package/wheels: private prefix = .ci/oldest-python
 $(packages): package/%: $(build)
-	.ci/packages $*
+	$(prefix) .ci/packages $*
 package/service: $(build)
 	.ci/service $(ovid)
 test-tester: tools

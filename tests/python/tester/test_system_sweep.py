@@ -173,6 +173,7 @@ elif "credit" not in lines and "repair" not in lines: call("repair"); call("cred
         self.assertRegex(
             self.ovid("--saved=ovid-regressions", status=0), r"tried its kinds of faults in \d gaps"
         )
+        self.assertIn("Pass the file to --saved", self.ovid("--seeds=1", "--saved-failures=on", status=2))
 
     def test_the_summary_says_what_was_tried_and_left_and_shards_divide_it(self):
         self.write("pause", "for word in ('one', 'two', 'three', 'four'): call(word)", "stored()")

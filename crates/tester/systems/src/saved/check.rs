@@ -159,7 +159,8 @@ fn assess(system: &System, failure: &Failure, found: &Found) -> Result<String, S
     };
     if !system.is_swept && !failure.case.crash_points.is_empty() {
         return Err(format!(
-            "no failure in {all}, but it needs a fault between two chosen calls, which a flag turns off"
+            "no failure in {all}, but it needs a fault between two chosen calls, which this search does not \
+             try\nPass the file to --saved, with --crash-points above 0 and without --syscall-log."
         ));
     }
     let Swept { runs: tries, passed, left } = found.sweep;

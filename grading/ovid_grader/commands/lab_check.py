@@ -127,7 +127,7 @@ def check(
     right = sum(row.is_right() for row in rows)
     if "--virtual-time" not in options and any(row.otherwise and row.is_virtual for row in rows):
         progress.say(
-            "The tests ran in virtual time, which is the default since ovid 0.3.0. If the lab was written "
+            "The tests ran in virtual time, which is the default. If the lab was written "
             f"for real time, try `ovid lab check --real-time {shlex.quote(printable(lab.folder or lab.name()))}`. "
             'If that passes, add "clock": "real" to lab.json, so that submissions are graded in the same way.'
         )

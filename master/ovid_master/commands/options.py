@@ -83,7 +83,7 @@ def make_parser() -> argparse.ArgumentParser:
         type=positive,
         default=ANSWER_BYTES,
         metavar="BYTES",
-        help="an answer is a flood if it is this much longer than eight times the commands so far (default: 64 MiB)",
+        help="refuse an answer that is this much longer than eight times the commands so far (default: 64 MiB)",
     )
     servers.add_argument(
         "--isolate",

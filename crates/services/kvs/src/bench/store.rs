@@ -34,7 +34,7 @@ impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Single => f.write_str("one box"),
-            Self::Group => f.write_str("one group, no front"),
+            Self::Group => f.write_str("one group, at its leader"),
             Self::Shards(count) => write!(f, "shards: {count}"),
         }
     }

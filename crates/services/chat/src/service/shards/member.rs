@@ -313,7 +313,9 @@ impl Member {
                 // Drop an undecodable record, which may come from a newer front. If it were committed, it
                 // would halt every member that runs this version.
                 Err(error) if log_throttle::should_log(&mut self.not_understood) => {
-                    warn!("messenger: dropped a front's proposal, upgrade this server why=\"{error}\"");
+                    warn!(
+                        "messenger: dropped another server's proposal, upgrade this server why=\"{error}\""
+                    );
                 }
                 Err(_) => {}
             },

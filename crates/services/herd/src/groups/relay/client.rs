@@ -375,7 +375,7 @@ impl Relays {
                 }
                 if why == Refusal::Full && link.postponed.is_empty() {
                     log::warn!(
-                        "herd: a relay has no room for more mail from this node at={}",
+                        "herd: a relay has no room for more private messages from this node at={}",
                         hosts::shown(link.address)
                     );
                 }

@@ -318,7 +318,9 @@ speed: private minutes = 40
 speed: $(build)
 	folder=$$(mktemp -d) && trap 'rm -r "$$folder"' EXIT && chmod 755 "$$folder"
 	install "$$(.ci/old-release $(firstword $(releases)) release)" "$$folder/old" && install $(ovid) "$$folder/new"
-	tests/systems/bench_costs.py "$$folder/new" --old "$$folder/old" --rounds 2 \
+	# The programs run as another user, who may be unable to reach the checkout.
+	install -Dt "$$folder/bin" target/ci-bin/{etcd,redis-*} && install -Dt "$$folder/lib" target/ci-conda/lib/lib{ssl,crypto}.so.3
+	PATH=$$folder/bin:$$PATH tests/systems/bench_costs.py "$$folder/new" --old "$$folder/old" --rounds 2 \
 		--only '^(grades|etcd):|^busy: (etcd|pytest|redis|shell)'
 
 arm64-parts = $(addprefix arm64/6.12/,stepper linux engine labs) $(call size,,$(addprefix arm64/6.1/,stepper linux engine labs))

@@ -318,7 +318,7 @@ fn an_agent_can_be_attached_to_standard_input_and_a_box_stopped_by_a_command() {
 }
 
 #[test]
-fn a_message_between_boxes_can_have_nearly_4_mib() {
+fn a_message_between_boxes_can_have_4_mib() {
     let mut boxes = Boxes::new(2, TERMINALS);
     boxes.start(0, &[]);
     boxes.start(1, &[]);
@@ -327,7 +327,7 @@ fn a_message_between_boxes_can_have_nearly_4_mib() {
         boxes.control_session(0).ask("status").contains("\"alive\"")
     });
     assert!(sender.ask(&"x".repeat((4 << 20) + 1)).starts_with("error length"));
-    let line = "y".repeat((4 << 20) - 1024);
+    let line = "y".repeat(4 << 20);
     sender.send(&line);
     assert!(receiver.answer() == line);
 }

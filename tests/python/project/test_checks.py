@@ -73,6 +73,14 @@ class Tiers(WithFolder):
         self.assertEqual(self.ran(), ["b"])
         self.assertIn("no job of this tier matches", self.tier("commit", "e", status=1))
 
+    def test_a_lane_starts_with_its_first_job_whatever_that_needs(self):
+        others = " ".join(f"other{it}" for it in range(os.cpu_count() + 1))
+        self.table(
+            f"first: b\ncompute: longest {others}\nb: a\nlongest: b\na b longest:\n\ttouch target/$@\n"
+            f"{others}: private minutes = 1\n{others}:\n\tuntil [ -e target/longest ]; do sleep 0.05; done\n"
+        )
+        self.tier("commit", status=0)
+
     def test_an_input_that_does_not_exist_is_refused(self):
         self.table("busy: a\na: private inputs = moved\na:\n\ttrue\n")
         self.assertIn("do not exist: moved", self.tier("commit", status=1))

@@ -43,6 +43,20 @@ impl Holds {
         };
         self.held.get_mut(&slot).expect("it was just found").gil = Some(next);
     }
+
+    /// Stops the thread in `slot` again if the running thread's `visit` shows that it has given up the GIL.
+    /// It may have lost its turn before it could wait for the GIL, and would then never have to.
+    pub(super) fn continue_hold(&self, threads: ThreadTable<'_>, slot: usize, visit: &Visit) {
+        let thread = threads.shared.slot(slot);
+        if let Some(held) = self.held.get(&slot)
+            && held.gil == Some(Handover::Requested)
+            && !visit.gil.is_empty()
+            && threads[slot].process == threads.running().process
+            && matches!(thread.phase.get(), Phase::READY | Phase::ENTERING | Phase::RETURNING)
+        {
+            thread.due_ns.set(thread.due_ns.get().max(held.during_ns.end));
+        }
+    }
 }
 
 /// A thread that waits for the GIL of the one in `slot`.

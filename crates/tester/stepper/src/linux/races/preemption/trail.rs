@@ -96,6 +96,9 @@ impl Holds {
             }
             return false;
         }
+        if let Stage::Holding { slot, .. } = self.trail.stage {
+            self.continue_hold(threads, slot, &visit);
+        }
         let takes_stacks = self.settings.is_some_and(|it| it.takes_stacks);
         // Python's last switch before a line may be in a library, so a rival has to wait there too.
         if let Stage::Holding { slot, end_ns } = self.trail.stage

@@ -13,6 +13,16 @@ from grading_support import CHECKOUT, DEFAULT_CLOCK, grade
 from systems import OVID, InFolder
 
 RACES = CHECKOUT / "tests/systems/races"
+STEPS = """import threading
+def step(): pass
+def work():
+    start.wait()
+    for _ in range(9): step()
+start = threading.Barrier(2)
+threads = [threading.Thread(target=work) for _ in "ab"]
+[it.start() for it in threads], [it.join() for it in threads]
+raise SystemExit(1)
+"""
 
 
 @unittest.skipUnless(platform.machine() == "x86_64", "threads are held only on x86-64")
@@ -59,6 +69,16 @@ class Races(InFolder):
         self.ovid(*self.command_after("The nearest run that passes"), status=0)
         self.put("system.toml", f"longest-hold = 0\n{test}")
         self.ovid("--seeds", 40, status=0)
+
+    @tiers.sampled
+    def test_a_python_thread_stays_held_at_a_point_however_it_gives_up_the_gil(self):
+        self.put("steps.py", STEPS)
+        self.put("system.toml", '[test]\nonce = "/usr/bin/python3 steps.py"\n')
+        flags = ["--machine=plain", "--holds=0", "--hold-point=301:0:30:1000", "--shrink-limit=0"]
+        # In these three seeds, the thread loses its turn just before it would wait for the GIL.
+        for seed in tiers.size((16, 30, 34), range(1, 40)):
+            with self.subTest(seed):
+                self.assertIn("was held for 1.00 ms at steps.py", self.ovid("--seed", seed, *flags, status=1))
 
     def test_a_lost_wakeup_needs_one_stall(self):
         self.require("go")

@@ -325,6 +325,7 @@ speed: $(build)
 
 arm64-parts = $(addprefix arm64/6.12/,stepper linux engine labs) $(call size,,$(addprefix arm64/6.1/,stepper linux engine labs))
 arm64/%: private inputs = $(tester) .ci/arm64 .ci/arm64-rust
+arm64/%: private minutes = $(call size,30,120)
 build/arm64: tools
 	.ci/arm64 build $(call size,6.12,6.12 6.1)
 $(arm64-parts): arm64/%: build/arm64

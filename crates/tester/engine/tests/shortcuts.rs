@@ -104,7 +104,9 @@ fn shortcuts_give_the_same_run() {
     assert!(run(&journal, 1510, &periods).0 == expected, "the guest answers as the stepper does");
     let costs = Costs::so_far().since(&began);
     for call in "recvmsg sendmsg readv socket setsockopt fcntl ioctl connect getsockopt shutdown".split(' ') {
-        assert!(stops_at(call, &costs) < stops_at(call, &full_costs), "the guest takes {call}");
+        // Calls are patched only on x86-64.
+        let is_taken = stops_at(call, &costs) < stops_at(call, &full_costs);
+        assert_eq!(is_taken, cfg!(target_arch = "x86_64"), "whether the guest takes {call}");
     }
     journal.rewind(&path("second"));
     assert!(run(&journal, 1500, &periods).0 != expected);

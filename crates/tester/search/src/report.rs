@@ -8,6 +8,7 @@ use ovid_checkers::history::{Finding, Validity, Verdict};
 use ovid_checkers::sanitizers::Reports;
 use serde_json::{Map, Value, json};
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts about one run")]
 pub struct Report {
     pub title: String,
     pub validity: Validity,

@@ -169,7 +169,8 @@ impl Log {
                     finding(format!("{sent}. No poll returned it, not even at the end."), [known.by])
                 }),
                 _ => {
-                    report.unanswered(format!("{sent}. No final poll of that key succeeded."), vec![known.by])
+                    let what = format!("{sent}. No final poll of that key succeeded.");
+                    report.unanswered(what, vec![known.by]);
                 }
             }
         }

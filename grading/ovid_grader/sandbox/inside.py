@@ -53,6 +53,10 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
     except OSError as error:
         _tell(report, error=linux.describe(error))
         os._exit(1)
+    except (ImportError, LookupError) as error:
+        # A module or a codec is loaded at its first use, and the sandbox has a /tmp of its own.
+        _tell(report, error=f"the sandbox cannot see Python's library in {sys.base_prefix} ({error})")
+        os._exit(1)
     os.close(0)
     os.close(1)
     os.close(2)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Grades a submission of a lab: builds it, runs every test in a sandbox, compares, explains, reports.
 
-ARCHITECTURE.md describes the packages in ovid_grader.
+docs/internals/grader.md describes the packages in ovid_grader.
 """
 
 import gc

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """The master: drives a grid of servers with a script, or by hand, and prints what they answer.
 
-ARCHITECTURE.md describes the packages in ovid_master.
+docs/internals/grader.md describes the packages in ovid_master.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""The grader's code. ARCHITECTURE.md describes the packages, each of which imports only those before it."""
+"""The grader's code. docs/internals/grader.md describes its packages and their order."""
 
 import os
 import sys

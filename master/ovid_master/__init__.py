@@ -1,4 +1,4 @@
-"""The master's code. ARCHITECTURE.md describes the packages, each of which imports only those before it.
+"""The master's code. docs/internals/grader.md describes its packages and their order.
 
 The modules in the order in which a line of a script passes them: `script` (from bytes to checked commands, by the
 table in `labs`), `runner` (what each command does), `readiness` (waiting for the grid), `grid` (the servers, and all

@@ -199,6 +199,10 @@ class Links(unittest.TestCase):
                     broken.append(f"{page.relative_to(CHECKOUT)}: {file}#{anchor}")
         self.assertEqual(broken, [])
 
+    def test_the_architecture_stays_a_map(self):
+        size = (CHECKOUT / "ARCHITECTURE.md").stat().st_size
+        self.assertLessEqual(size, 12_000, "move details to a page in docs/internals")
+
     def test_the_check_of_the_site_finds_missing_files_and_headings(self):
         broken_links = runpy.run_path(str(CHECKOUT / ".ci" / "site"))["broken_links"]
         with tempfile.TemporaryDirectory() as site:

@@ -104,6 +104,11 @@ pub struct Containers {
     pub last_used: AtomicU32,
 }
 
+impl Containers {
+    /// The most spares that a system file may ask for.
+    pub const COUNT_MAX: u32 = 64;
+}
+
 /// What the cluster must know about the commands that run beside the servers.
 #[derive(Debug, Default)]
 pub struct TestHosts {

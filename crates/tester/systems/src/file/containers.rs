@@ -5,7 +5,7 @@ use ovid_cluster::{Containers, Kind, Layout, Server};
 use ovid_images::image;
 
 use super::command::Scope;
-use super::{HOSTS_MAX, SERVERS_MAX, layout, server};
+use super::{HOSTS_MAX, layout, server};
 use crate::document::{Mistake, Table};
 
 /// Adds the spares to the file's other servers.
@@ -18,7 +18,8 @@ pub(super) fn read(
     let Some(item) = top.get("containers") else { return Ok(Containers::default()) };
     let table = item.table(&KEYS, |key| super::is_general(key).then_some("belongs above [containers]"))?;
     top.require("test", "[test]")?;
-    let count = table.get("count").map_or(Ok(COUNT), |it| it.integer(1..=2 * SERVERS_MAX))?;
+    let count =
+        table.get("count").map_or(Ok(COUNT), |it| it.integer(1..=u64::from(Containers::COUNT_MAX)))?;
     if servers.len() as u64 + count > HOSTS_MAX {
         return Err(item.mistake(format!(
             "a system can have at most {HOSTS_MAX} servers and containers; lower `count`"

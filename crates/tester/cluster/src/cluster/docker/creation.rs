@@ -118,6 +118,10 @@ impl Cluster<'_> {
         free.ok_or_else(|| {
             Refusal::Unsupported(match spares.len() {
                 0 => "to create containers, the system file needs the line [containers]".to_owned(),
+                count if count >= Containers::COUNT_MAX as usize => format!(
+                    "the test has {count} containers already, which is the limit; remove those that it no \
+                     longer needs"
+                ),
                 count => format!("the test has {count} containers already; raise `count` under [containers]"),
             })
         })

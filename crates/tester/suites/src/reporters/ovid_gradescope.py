@@ -30,9 +30,14 @@ class Suite:
     def grading(self, test: Any) -> dict[str, object]:
         """The fields of `Grading` in reading.rs."""
         visibility = _mark(test, "__visibility__") or self.visibility
+        weight = (_number(test, "__weight__") or 0.0) if self.has_weights else None
+        score = _number(test, "__score__")
+        if _mark(test, "__leaderboard_column__"):
+            # The package's runner lists such a test only on the leaderboard.
+            weight, score = 0.0, None
         return {
-            "weight": (_number(test, "__weight__") or 0.0) if self.has_weights else None,
-            "score": _number(test, "__score__"),
+            "weight": weight,
+            "score": score,
             "visibility": visibility if isinstance(visibility, str) else None,
         }
 

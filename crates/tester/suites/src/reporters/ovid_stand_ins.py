@@ -51,6 +51,10 @@ def _decorator(mark: str) -> Callable[[object], Callable[[object], object]]:
     return of_value
 
 
+def _leaderboard(column_name: object, *_arguments: object, **_options: object) -> Callable[[object], object]:
+    return _decorator("__leaderboard_column__")(column_name)
+
+
 class Finder:
     """The last of the import hooks. It finds whatever a file of the lab imports."""
 
@@ -73,9 +77,10 @@ class Finder:
     def exec_module(module: ModuleType) -> None:
         vars(module)["__getattr__"] = StandIn().__getattr__
         if module.__name__.startswith("gradescope_utils"):
-            weight, others = _decorator("__weight__"), ("number", "tags", "leaderboard", "hide_errors")
+            weight, others = _decorator("__weight__"), ("number", "tags", "hide_errors")
             names = {"weight": weight, "partial_credit": weight, "visibility": _decorator("__visibility__")}
-            vars(module).update(names, JSONTestRunner=JSONTestRunner, __all__=[*names, *others])
+            vars(module).update(names, JSONTestRunner=JSONTestRunner, leaderboard=_leaderboard)
+            vars(module)["__all__"] = [*names, "leaderboard", *others]
 
 
 sys.meta_path.append(Finder)

@@ -310,6 +310,11 @@ impl Part {
                 Format::Verdicts if reading.is_empty() => verdicts::read(printed, suite.verdicts.as_ref()),
                 Format::Gradescope | Format::Tap | Format::Verdicts => continue,
             };
+            if format == Format::Events && suite.is_graded {
+                for test in &mut found.tests {
+                    test.grading.has_reporter = true;
+                }
+            }
             if !self.go_plan.is_empty() {
                 go_plan::count_not_run(&mut found, &self.go_plan);
             }

@@ -7,7 +7,7 @@ mod doctests;
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
-use ovid_shell::{self as shell, Command, Word};
+use ovid_shell::{self as shell, Command};
 
 use self::build_tools::BuildTools;
 pub use self::compilation::BuildFailure;
@@ -200,11 +200,12 @@ fn case(suite: &Suite, name: &str, command: &Command, base: &Path) -> Part {
     let source = || Source::Case(name.to_owned());
     let mut part = Part::new(command, source());
     let last = runner::last(&command.text, base);
-    let is_script = |words: &[Word]| runner::is_python_test_script(words, base);
+    let is_script =
+        matches!(&shell::commands(&command.text)[..], [words] if runner::is_python_test_script(words, base));
     // Cargo's output shows an early exit as it is, and its tests may need their threads.
     if suite.pass.is_none()
         && (suite.is_graded || last != Some(Runner::Cargo))
-        && (last.is_some() || matches!(&shell::commands(&command.text)[..], [words] if is_script(words)))
+        && (last.is_some() || is_script)
     {
         // An early exit of the launcher leaves no trace but the lack of its report.
         let needs_report = suite.is_graded || last == Some(Runner::JunitConsole);
@@ -220,7 +221,8 @@ fn case(suite: &Suite, name: &str, command: &Command, base: &Path) -> Part {
         }
     }
     BuildTools::of(base).forget_results(&mut part.command);
-    let Some(runner) = last else { return part };
+    // An upload can print what `pass` asks for, and end the runner.
+    let Some(runner) = last.or((is_script && suite.is_graded).then_some(Runner::Python)) else { return part };
     match runner {
         // A reporter would change the output, which `pass` may need.
         Runner::Node => reporters::watch_node_files(&mut part.command),

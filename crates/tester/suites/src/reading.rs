@@ -42,6 +42,8 @@ pub struct Grading {
     pub(crate) is_mark: bool,
     /// The name that the script has used for an earlier test too.
     pub(crate) repeats: Option<String>,
+    /// Whether one of our reporters has given the result, so that the code under test has not printed it.
+    pub(crate) has_reporter: bool,
 }
 
 /// Of several reports about one test, the greatest counts.

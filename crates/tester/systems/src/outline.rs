@@ -31,12 +31,14 @@ fn outline(root: Item<'_>) -> Value {
     let cases: Vec<_> = entries(root, &["test", "cases"]).into_iter().map(pair).collect();
     let with_runners: Vec<_> =
         cases.iter().filter(|(_, line)| ends_with_known_runner(line)).map(|(name, _)| name).collect();
+    let suite = find(root, &["test", "suite"]).map_or_default(texts).join(" ");
     // The entries of a table are pairs, because a JSON object would lose the order of the file.
     json!({
         "keys": keys(&[]),
         "test": test.map(pair).collect::<Vec<_>>(),
         "cases": cases,
         "cases_with_runners": with_runners,
+        "suite_has_runner": ends_with_known_runner(&suite),
         "images": list("images"),
         "compose": list("compose"),
         "profiles": list("profiles"),

@@ -21,12 +21,15 @@ from ovid_grader.course.class_records import Outcome, hash_test
 from ovid_grader.lab.cases import UsageError
 
 RULES = ("--deadline", "2027-03-01T17:00", "--late-penalty", "10")
-STRICT = "# strict\n"
+STRICT, BROKEN = "# strict\n", "# broken\n"
 
 
 def passes(program, name, script, is_hurried=False):
-    """A program passes the tests that it names. A strict test, or a short limit, needs a `!` after the name."""
-    return f" {name}{'!' * (STRICT in script or is_hurried)}" in program
+    """A program passes the tests that it names. A strict test, or a short limit, needs a `!` after the name.
+
+    The lab's solution passes all tests but a broken one.
+    """
+    return BROKEN not in script and f" {name}{'!' * (STRICT in script or is_hurried)}" in program
 
 
 class WithCommands(WithFolder):
@@ -48,9 +51,14 @@ class WithCommands(WithFolder):
             self.addCleanup(patch.stop)
 
     def made_up_verdicts(self, graders, folder, cases, _jobs, record):
-        self.before_grading()
-        program, outcomes = Path(folder, "process").read_text(), dict(record.outcomes)
-        self.ran.append([case.name for case in cases])
+        outcomes, names = dict(record.outcomes), [case.name for case in cases]
+        if record.submission_hash:
+            self.before_grading()
+            program = Path(folder, "process").read_text()
+            self.ran.append(names)
+        else:
+            program = "".join(f" {name}!" for name in names)
+            self.proved.append(names)
         for case in cases:
             is_correct = passes(program, case.name, case.script, "--limit" in graders.words)
             outcomes[case.name] = Outcome(hash_test(case), "correct" if is_correct else "wrong", record.setup)
@@ -58,7 +66,7 @@ class WithCommands(WithFolder):
 
     def command(self, *words):
         """The exit status and all that the command printed. It raises UsageError."""
-        output, self.ran = io.StringIO(), []
+        output, self.ran, self.proved = io.StringIO(), [], []
         with (
             contextlib.redirect_stdout(output),
             contextlib.redirect_stderr(output),
@@ -110,6 +118,22 @@ class WithTerm(WithCommands):
         if status is not None:
             self.assertEqual(found, status, said)
         return said
+
+    def start(self, *words):
+        """Runs a command in a process of its own, and returns a function that waits for its exit status."""
+        if (child := os.fork()) == 0:
+            status = 2
+            try:
+                os.closerange(3, 1024)  # A lock that this test holds must not last as long as the child.
+                status = self.command("--out", self.out, *words)[0]
+            finally:
+                os._exit(status)
+        return lambda: os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+    def mark_test(self, name, mark, is_marked=True):
+        """Makes a test STRICT or BROKEN, or takes that back."""
+        path = self.tests / f"{name}.input"
+        path.write_text((mark if is_marked else "") + path.read_text().replace(mark, ""))
 
     def refused(self, *words):
         """The error of a command, which must have changed nothing."""

@@ -62,14 +62,14 @@ class Guard:
                     new = replace(old, upload_hash=record.submission_hash, graded_at=record.graded_at)
                     new = replace(new, is_override=entry.is_override, penalty_percent=_penalty(old, grade))
                 standings[key] = new
-        names = {student.key: student.name for student in students}
+        by_key = {student.key: student for student in students}
         for entry in self.entries:
             if entry.student.key in standings:
                 for change in earlier_results.regrades(self.audit.verdicts.records, entry.student):
                     self.audit.ledger.add(change)
         for key, standing in standings.items():
             first = class_audit.stamped(
-                key, names.get(key, key), standing, standing, standing.graded_at or None
+                by_key.get(key, Student(key, key)), standing, standing, standing.graded_at or None
             )
             self.audit.ledger.add(replace(first, causes=["taken from the gradebook"]))
 

@@ -34,7 +34,7 @@ class Machine:
         """What no submission may see."""
         options = self.options
         paths = (options.export, options.out, options.roster, options.extension_file, options.groups)
-        return list(filter(None, paths))
+        return list(filter(None, (*paths, options.marks, options.previous)))
 
     def check(self, cases: list[Case]) -> int:
         """Describes the sandbox, and returns how many tests can run at once."""

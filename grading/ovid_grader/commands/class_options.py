@@ -5,12 +5,30 @@ from __future__ import annotations
 import argparse
 import math
 import re
+from collections.abc import Callable
+from datetime import timedelta
+from typing import TypeVar
 
+from ovid_grader.course import late_policy
+from ovid_grader.intake import written_numbers
 from ovid_grader.judge.checks import DECISIONS
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.sandbox import container
 from ovid_master.system import debug_flags
 
+Value = TypeVar("Value")
+LATEST_COMMAND = -1
+# The settings for late work and for several attempts, besides the deadlines.
+POLICY = {
+    "grace",
+    "late_penalty",
+    "late_penalty_max",
+    "late_limit",
+    "late_days",
+    "late_days_max",
+    "previous",
+    "attempt",
+}
 # The destinations of these options. The grader of a single submission does not get them.
 NAMES = {
     "export",
@@ -23,7 +41,10 @@ NAMES = {
     "unpack",
     "student",
     "deadline",
-    "late_penalty",
+    *POLICY,
+    "marks",
+    "undo",
+    "accept_failures",
     "extension",
     "extension_file",
     "dry_run",
@@ -44,6 +65,12 @@ NEEDS = {
     "extension": "deadline",
     "extension_file": "deadline",
     "late_penalty": "deadline",
+    "grace": "deadline",
+    "late_limit": "deadline",
+    "late_penalty_max": "late_penalty",
+    "late_days": "late_penalty",
+    "late_days_max": "late_days",
+    "previous": "late_days",
     "column": "roster",
     "accept_weaker": "merge",
     "sheet": "roster",
@@ -71,6 +98,7 @@ SINGLE = {
 PER_COMMAND = {
     *SINGLE,
     *("out", "student", "regrade", "unsearched", "reason", "unset", "dry_run", "unpack", "accept_changes"),
+    *("undo", "accept_failures"),
     *("shard", "merge", "accept_weaker", "jobs", "run_limit", "failures", "explain_all"),
     *("folder", "help", "doctor", "hash", "listing", "matrix", "mutants", "languages", "autolab_problem"),
 }
@@ -94,10 +122,42 @@ def percent(text: str) -> float:
 
 def maximum(text: str) -> float:
     """A number of points, with a decimal point or comma."""
-    value = float(text.replace(",", "."))
+    value = (
+        _converted(written_numbers.parse, text) if re.fullmatch(written_numbers.NUMBER, text) else float(text)
+    )
     if not 0 < value < math.inf:
         raise argparse.ArgumentTypeError("must be greater than 0")
     return value
+
+
+def count(text: str) -> int:
+    """A whole number from 1."""
+    if not re.fullmatch(r"0*[1-9]\d{0,5}", text):
+        raise argparse.ArgumentTypeError("must be a whole number, and at least 1")
+    return int(text)
+
+
+def penalty(text: str) -> late_policy.Penalty:
+    """The rule of `--late-penalty`."""
+    return _converted(late_policy.parse_penalty, text)
+
+
+def minutes(text: str) -> timedelta:
+    """A time, by default in minutes."""
+    return _converted(lambda it: late_policy.parse_duration(it, "min"), text)
+
+
+def days(text: str) -> timedelta:
+    """A time, by default in days."""
+    return _converted(lambda it: late_policy.parse_duration(it, "day"), text)
+
+
+def _converted(parse: Callable[[str], Value], text: str) -> Value:
+    """argparse would replace the message of a ValueError."""
+    try:
+        return parse(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def add_to(parser: argparse.ArgumentParser) -> None:
@@ -173,7 +233,29 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         help="set a student's score in the gradebook, or change it as in NAME=+5; repeatable",
     )
     group.add_argument(
-        "--reason", metavar="TEXT", help="the reason for --adjust, which the student's page shows"
+        "--reason",
+        action="append",
+        default=[],
+        metavar="TEXT",
+        help="the reason for --adjust, which the student's page shows; give one for all, or one for each",
+    )
+    group.add_argument(
+        "--marks",
+        metavar="FILE",
+        help="a table of points and comments that you have given to students or teams, in addition to the tests",
+    )
+    group.add_argument(
+        "--attempt",
+        choices=(late_policy.LAST, late_policy.BEST),
+        help="which of a student's uploads counts (default: last)",
+    )
+    group.add_argument(
+        "--undo",
+        nargs="?",
+        type=count,
+        const=LATEST_COMMAND,
+        metavar="N",
+        help="return the class to its state before command N of index.html (default: the latest)",
     )
     group.add_argument(
         "--unset",
@@ -186,6 +268,11 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         "--accept-changes",
         action="store_true",
         help="go on although the settings or this version of ovid do not reproduce the published scores",
+    )
+    group.add_argument(
+        "--accept-failures",
+        action="store_true",
+        help="go on although the lab's solution, or without one every upload, fails a test",
     )
     group.add_argument(
         "--accept-no-isolation",
@@ -201,10 +288,40 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         help="the zone of the class's times, such as America/New_York (default: this machine's, at the first deadline)",
     )
     late.add_argument(
+        "--grace", type=minutes, metavar="MINUTES", help="the time after each deadline that is still on time"
+    )
+    late.add_argument(
         "--late-penalty",
-        type=percent,
+        type=penalty,
         metavar="PERCENT",
-        help="the share of the score that is lost for each started day after the deadline (default: 0)",
+        help="the share of the score that is lost for each started day after the deadline, or a rule such as 1/hour, "
+        "10+20+30 or '10 of maximum' (default: 0)",
+    )
+    late.add_argument(
+        "--late-penalty-max", type=percent, metavar="PERCENT", help="the highest late penalty (default: 100)"
+    )
+    late.add_argument(
+        "--late-limit",
+        type=days,
+        metavar="DAYS",
+        help="the time after the deadline from which an upload earns nothing, such as 3 or 48h",
+    )
+    late.add_argument(
+        "--late-days",
+        type=count,
+        metavar="N",
+        help="the days that each student may be late in the whole term without a penalty",
+    )
+    late.add_argument(
+        "--late-days-max",
+        type=count,
+        metavar="N",
+        help="the most late days for this assignment (default: all)",
+    )
+    late.add_argument(
+        "--previous",
+        metavar="DIR",
+        help="the --out folder of the term's previous assignment, for the late days that are spent",
     )
     late.add_argument(
         "--extension",
@@ -223,6 +340,7 @@ def add_to(parser: argparse.ArgumentParser) -> None:
     )
     shards.add_argument(
         "--merge",
+        action="extend",
         nargs="+",
         default=[],
         metavar="DIR",
@@ -238,6 +356,20 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="keep the stored verdicts even if the options or the lab have changed",
     )
+
+
+def check_repeats(parser: argparse.ArgumentParser, words: list[str]) -> None:
+    """Raises UsageError for an option with two values, of which argparse would drop the first."""
+    actions = {action.dest: action for action in parser._actions if not isinstance(action.default, list)}
+
+    class Once(argparse.Namespace):
+        def __setattr__(self, name: str, value: object) -> None:
+            if name in actions and getattr(self, name, None) not in (None, value):
+                remedy = "unpack both exports into one folder" if name == "export" else "give it once"
+                raise UsageError(f"{actions[name].option_strings[0]} has two different values; {remedy}")
+            super().__setattr__(name, value)
+
+    parser.parse_args(words, Once(**dict.fromkeys(actions)))
 
 
 def check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
@@ -268,8 +400,12 @@ def check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     for name, needed in NEEDS.items():
         if getattr(options, name) not in (None, []) and getattr(options, needed) is None:
             raise UsageError(f"{flags[name]} needs {flags[needed]}")
-    if options.reason is not None and not any(each.name == "adjust" for each in options.settings.typed):
+    if options.reason and not any(each.name == "adjust" for each in options.settings.typed):
         raise UsageError("--reason needs --adjust")
+    if options.undo is not None:
+        typed = {each.name for each in options.settings.typed} | options.typed & PER_COMMAND
+        for name in sorted(typed - {"undo", "out", "dry_run", "jobs"}):
+            raise UsageError(f"--undo cannot be used with {flags[name]}; run two commands")
     modes = [flags[name] for name in ("student", "shard", "merge", "unpack") if name in given]
     if len(modes) > 1:
         raise UsageError(f"{modes[0]} and {modes[1]} cannot be used together")

@@ -1,4 +1,4 @@
-"""Applies the settings that name students to an export, such as extensions. Also the class's time zone."""
+"""Applies the settings that name students to an export, such as extensions and marks. Also the class's time zone."""
 
 from __future__ import annotations
 
@@ -11,14 +11,15 @@ import zoneinfo
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TypeVar
 
 from ovid_grader.commands.class_settings import Setting, Settings
-from ovid_grader.course import adjustments, deadlines
+from ovid_grader.course import adjustments, deadlines, late_days, late_policy
 from ovid_grader.course.adjustments import Adjustment
-from ovid_grader.course.class_entries import Entry, find_student, matching, named, stable_name
+from ovid_grader.course.class_entries import Entry, Terms, warn_of_unequal_partners, with_rivals
 from ovid_grader.course.class_ledger import Standing
+from ovid_grader.course.student_names import find_student, matching, named, stable_name
 from ovid_grader.intake.class_export import Export
 from ovid_grader.intake.students import Student
 from ovid_grader.judge.checks import DECISIONS
@@ -64,9 +65,28 @@ class Rules:
     # The settings that apply to nobody, each with its remedy.
     unassigned: list[tuple[str, str]] = field(default_factory=list)
     named_keys: set[str] = field(default_factory=set)  # the students for whom this command has something
+    warnings: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))  # by the student's key
 
-    def deadlines(self) -> deadlines.Deadlines:
-        """The deadline, the penalty and all extensions."""
+    def terms(self, previous: list[str], note: Callable[[str], None]) -> Terms:
+        """The deadlines and the policy. `previous` are the folders of the term's earlier assignments."""
+        options = self.options
+        policy = late_policy.Policy(
+            options.grace or timedelta(),
+            options.late_penalty or late_policy.Penalty(),
+            100.0 if options.late_penalty_max is None else options.late_penalty_max,
+            options.late_limit,
+            options.attempt == late_policy.BEST,
+        )
+        spent, strangers = late_days.spent_in(previous, self.export.students)
+        for line in strangers:
+            note(f"warning: {line}")
+        return Terms(
+            self._deadlines(),
+            policy,
+            late_days.LateDays(options.late_days or 0, options.late_days_max, spent),
+        )
+
+    def _deadlines(self) -> deadlines.Deadlines:
         options, students = self.options, self.export.students
         if options.deadline is None:
             return deadlines.Deadlines()
@@ -76,28 +96,62 @@ class Rules:
                 f"--deadline: this export ({self.export.system}) has no submission times that ovid can read; "
                 "apply the late penalty in the course's gradebook instead"
             )
-        rules = deadlines.Deadlines(default, options.late_penalty or 0.0)
+        rules = deadlines.Deadlines(default)
         extensions = {
             student.key: student.extension
             for student in students
-            if student.extension and rules.is_extended_by(student.extension)
+            if student.extension and rules.extension_by(student.extension) > timedelta()
         }
-        extensions |= self._listed_extensions()
+
+        def parse(setting: Setting, text: str) -> tuple[str, str, datetime]:
+            name, due, until = _parse_extension(setting, text)
+            if not setting.place and rules.extension_by(until) < timedelta():
+                raise UsageError(
+                    f"{setting.flag} {text}: this is before the class's deadline, {options.deadline}"
+                )
+            return name, due, until
+
         # One that equals the deadline takes a student out of the group's.
-        extensions |= self._per_student("extension", _parse_extension)
+        for key, until in (
+            *self._listed_extensions().items(),
+            *self._per_student("extension", parse).items(),
+        ):
+            if rules.extension_by(until) >= timedelta():
+                extensions[key] = until
+            else:
+                self.warnings[key].append(
+                    f"the extension to {until:%Y-%m-%d %H:%M} has no effect, because the class's deadline is later"
+                )
         return replace(rules, extensions=self._for_groups(extensions))
 
     def adjust(self, entries: list[Entry], maximum: float) -> None:
         """Gives the entries their adjustments. `maximum` is the gradebook's."""
+        reasons = self._reasons()
 
         def parse(setting: Setting, text: str) -> tuple[str, str, Adjustment]:
-            reason = None if setting.place else self.options.reason
+            reason = None if setting.place else reasons.get(text)
             name, adjustment = adjustments.parse(text, setting.origin(), maximum, reason)
             return name, adjustment.setting(), adjustment
 
         found = self._per_student("adjust", parse)
-        for entry in entries:
+        for entry in with_rivals(entries):
             entry.adjustment = found.get(entry.student.key)
+        warn_of_unequal_partners(
+            entries, "adjustments", lambda entry: entry.adjustment and replace(entry.adjustment, reason="")
+        )
+
+    def _reasons(self) -> dict[str, str]:
+        """The reason for each typed adjustment. One reason is for all, and several go with them in their order."""
+        typed = [each.value or "" for each in self.settings.typed if each.name == "adjust"]
+        lacking, reasons = [text for text in typed if not adjustments.has_reason(text)], self.options.reason
+        if len(reasons) == 1 and lacking:
+            return dict.fromkeys(lacking, reasons[0])
+        if reasons and len(reasons) != len(lacking):
+            raise UsageError(
+                f"{len(lacking)} of --adjust need a reason, but there are {len(reasons)} of --reason; "
+                "give one for all, or one after each"
+            )
+        return dict(zip(lacking, reasons))
 
     def decisions(self) -> dict[str | None, str]:
         """The verdicts of `--unsearched` by the students' keys, and under None that for everyone else."""
@@ -148,10 +202,13 @@ class Rules:
         """Each student's value of an option. A typed one replaces the stored one."""
         students = self.export.students
         kept: dict[str, tuple[Setting, Value]] = {}
+        typed: dict[str, Value] = {}
         for setting in self.settings.named(option):
             name, text, value = parse(setting, setting.value or "")
             if not setting.place:
                 student = find_student(students, name, setting.flag)
+                if typed.setdefault(student.key, value) != value:
+                    raise UsageError(f"{setting.flag} has two different values for {student.key}; give one")
                 new = replace(setting, value=f"{stable_name(students, student)}={text}")
                 kept[student.key] = new, value
                 if new not in self.settings.stored:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from ovid_grader.commands import class_options
 from ovid_grader.commands.class_settings import Settings
 from ovid_grader.course.class_grades import NOT_GRADED
 from ovid_grader.course.class_ledger import Ledger, Standing
@@ -17,8 +18,8 @@ from ovid_grader.lab.cases import Case, UsageError, select
 from ovid_grader.report.reports import number
 
 # These have no meaning for one student or test.
-FOR_ALL = {"lab", "tests", "seeds", "show_hidden", "deadline", "late_penalty", "time_zone"}
-FOR_ALL |= {"column", "sheet", "maximum"}
+FOR_ALL = {"lab", "tests", "seeds", "show_hidden", "deadline", "time_zone", "marks"}
+FOR_ALL |= {"column", "sheet", "maximum", *class_options.POLICY}
 
 
 @dataclass
@@ -37,7 +38,7 @@ class Scope:
         keys = {student.key for student in students}
         for last in ledger.latest() if self.option else []:
             old = last.standing
-            is_scaled = (old.maximum, results.maximum) != (old.total, results.points)
+            is_scaled = (old.maximum, results.maximum) != (old.total + old.reserved, results.whole)
             if old.score is None:
                 continue
             if last.student not in keys:
@@ -51,7 +52,9 @@ class Scope:
             return key in self.students | self.named
         if not self.tests:
             return True
-        causes = [(each.upload_hash, each.penalty_percent, each.adjustment) for each in (old, new)]
+        causes = [
+            (each.upload_hash, each.penalty_percent, each.marks, each.adjustment) for each in (old, new)
+        ]
         is_unfinished = new.status == NOT_GRADED and new.score is None
         return not is_unfinished and (key in self.named or causes[0] == causes[1])
 

@@ -13,21 +13,25 @@ import re
 import shlex
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ovid_grader.commands import class_options
-from ovid_grader.lab.cases import UsageError
-from ovid_grader.report.report_files import write_whole
+from ovid_grader.course.late_policy import duration_text
+from ovid_grader.lab.cases import NO_UTF8, UsageError
 from ovid_master import CHECKOUT
 from ovid_master.system.text import described, encode, look_alike, plain
+
+if TYPE_CHECKING:
+    from ovid_grader.course.transaction import Transaction
 
 FILE = "settings.txt"
 HEADER = """\
 # The settings of this class, one option of `ovid grade` per line. Paths are relative to this folder.
 # Every command on this folder uses them, and records its own options here. You can edit this file.
 """
-PATHS = {"export", "roster", "groups", "extension_file", "tests", "show", "hide"}
+PATHS = {"export", "roster", "groups", "extension_file", "marks", "previous", "tests", "show", "hide"}
 # Of these, each student has one value.
 PER_STUDENT = {"extension", "adjust"}
 RIVALS = {"real_time": "virtual_time", "virtual_time": "real_time"}
@@ -64,19 +68,19 @@ class Settings:
         out = typed.get("out")
         self._folder = os.path.realpath(out or ".")
         self.path = os.path.join(out, FILE) if out else ""
-        self._text = _read(self.path) if out else None
-        self._lines = self._parse(self.path, self._text or "")
+        self.text_before = _read(self.path) if out else None
+        self._lines = self._parse(self.path, self.text_before or "")
         self.stored = [setting for _, setting in self._lines if setting]
         self.typed = self._given(typed)
         if not self.exists and "merge" in typed:
             self.stored = self._of_shards(typed["merge"])
         self.unset = [self._unset(text) for text in typed.get("unset", [])]
-        self.current = self._merged()
+        self.current = self._before_command(out, typed["undo"]) if out and "undo" in typed else self._merged()
 
     @property
     def exists(self) -> bool:
         """Whether the folder had settings before this command."""
-        return self._text is not None
+        return self.text_before is not None
 
     def words(self) -> list[str]:
         """The current settings as a command line for the current folder."""
@@ -96,6 +100,19 @@ class Settings:
         words += [f"({count} of {flag})" for flag, count in others.items()]
         return f"settings from {self.stored[0].place.rpartition(':')[0]}: {' '.join(words) or 'none'}"
 
+    def check_paths(self) -> None:
+        """Raises UsageError for a stored path that leads nowhere, as after the folder was moved."""
+        for each in (each for each in self.current if each.place and _is_path(each, each.value or "")):
+            if not os.path.exists(path := self._resolved(each, each.value or "")):
+                raise UsageError(
+                    f"{each.origin()} {each.value}: {os.path.abspath(path)} does not exist; "
+                    f"pass the right path with {each.flag}"
+                )
+
+    def are_those_of(self, text: str) -> bool:
+        """Whether the text of a file gives the current settings."""
+        return {setting for _, setting in self._parse(self.path, text) if setting} == set(self.current)
+
     def named(self, name: str) -> list[Setting]:
         """The current values of an option, oldest first."""
         return [each for each in self.current if each.name == name]
@@ -114,11 +131,18 @@ class Settings:
         removed = [f"- {each.line()}" for each in self.stored if each not in self.current]
         return removed + [f"+ {each.line()}" for each in self.current if each not in self.stored]
 
-    def save(self) -> None:
-        """Writes the current settings into the folder, which must exist."""
-        new = [each for each in self.current if each not in (setting for _, setting in self._lines)]
+    def save(self, files: Transaction) -> None:
+        """Writes the current settings into the folder."""
         if self.exists and not self.changes():
             return
+        # An editor does not wait for the folder's lock. Shards that share the folder all write the same text.
+        if _read(self.path) not in (self.text_before, self.text()):
+            raise UsageError(f"{self.path} has changed since this command began; run the command again")
+        files.write(self.path, encode(self.text()))
+
+    def text(self) -> str:
+        """The file with the current settings."""
+        new = [each for each in self.current if each not in (setting for _, setting in self._lines)]
         lines = [] if self.exists else HEADER.splitlines()
         for line, old in self._lines:
             if old is None or old in self.current:
@@ -127,14 +151,17 @@ class Settings:
                 new.remove(successor)
                 comment = LINE.fullmatch(line)
                 lines.append(successor.line() + (comment[3] if comment and "#" in comment[3] else ""))
-        text = "".join(f"{line}\n" for line in [*lines, *(each.line() for each in new)])
-        # Shards that share the folder all write the same text.
-        if _read(self.path) not in (self._text, text):
-            raise UsageError(f"{self.path} has changed since this command began; run the command again")
-        try:
-            write_whole(self.path, encode(text))
-        except OSError as error:
-            raise UsageError(f"cannot write {self.path}: {error.strerror}") from error
+        return "".join(f"{line}\n" for line in [*lines, *(each.line() for each in new)])
+
+    def _before_command(self, out: str, number: int) -> list[Setting]:
+        """The settings that `--undo` returns to."""
+        from ovid_grader.course.class_history import History
+        from ovid_grader.course.class_ledger import Ledger
+
+        history = History(out, Ledger(out).commands())
+        number = history.undone(number).number
+        text = history.settings_before(number) or self.text_before or ""
+        return [each for _, each in self._parse(f"{self.path} before command {number}", text) if each]
 
     def _parse(self, path: str, text: str) -> list[tuple[str, Setting | None]]:
         lines: list[tuple[str, Setting | None]] = []
@@ -172,11 +199,10 @@ class Settings:
         if (word is None) != (action.nargs == 0):
             raise UsageError(f"{place}: {flag} {'needs a' if word is None else 'takes no'} value")
         setting = Setting(action.dest, flag, None, place)
-        return (
-            setting
-            if word is None
-            else replace(setting, value=_checked(action, shlex.split(word)[0], setting))
-        )
+        if word is None:
+            return setting
+        _check_encoding(setting, word)
+        return replace(setting, value=_checked(action, shlex.split(word)[0], setting))
 
     def _given(self, typed: dict[str, Any]) -> list[Setting]:
         settings = []
@@ -189,6 +215,7 @@ class Settings:
                 if each is not True:
                     if "\n" in (text := _text(each)) or "\r" in text:
                         raise UsageError(f"{flag}: a setting of a class cannot have a line break")
+                    _check_encoding(setting, text)
                     setting = replace(setting, value=self._relative(setting, text))
                 settings.append(setting)
         return sorted(settings, key=lambda each: each.name not in ("lab", "export"))
@@ -231,7 +258,9 @@ class Settings:
     def _merged(self) -> list[Setting]:
         whole = {each.name for each in self.unset if each.value is None}
         typed = {each.name for each in self.typed}
-        whole |= {name for name, needed in class_options.NEEDS.items() if needed in whole - typed}
+        for name, needed in class_options.NEEDS.items():  # Each comes after the one that it needs.
+            if needed in whole - typed:
+                whole.add(name)
         whole |= {RIVALS[name] for name in typed & RIVALS.keys()}
         current = [each for each in self.stored if each.name not in whole and each not in self.unset]
         # A class without -k has all tests already.
@@ -272,6 +301,25 @@ class Settings:
         return replace(setting, value=self._relative(setting, os.path.join(os.curdir, os.path.relpath(path))))
 
 
+def previous_folders(parser: argparse.ArgumentParser, settings: Settings) -> list[str]:
+    """The results folders of the term's earlier assignments. Each names the one before it."""
+    folders = [os.path.dirname(settings.path) or os.devnull]
+    while previous := settings.named("previous"):
+        folder = settings._resolved(previous[0], previous[0].value or "")
+        if os.path.realpath(folder) in map(os.path.realpath, folders):
+            raise UsageError(f"{previous[0].origin()} {previous[0].value}: the assignments form a circle")
+        folders.append(folder)
+        settings = Settings(parser, {"out": folder})
+    return folders[1:]
+
+
+def _check_encoding(setting: Setting, value: str) -> None:
+    """A file's name may have any bytes, but a student's name or a reason would be misread."""
+    if setting.name not in {*PATHS, "lab"} and (found := NO_UTF8.search(value)):
+        remedy = "save the file as UTF-8" if setting.place else "set the terminal to UTF-8"
+        raise UsageError(f"{setting.origin()} contains {described(found[0])}; {remedy}")
+
+
 def _read(path: str) -> str | None:
     try:
         return plain(Path(path).read_bytes())
@@ -294,6 +342,8 @@ def _checked(action: argparse.Action, text: str, setting: Setting) -> str:
 
 
 def _text(value: object) -> str:
+    if isinstance(value, timedelta):
+        return duration_text(value).replace(" ", "")
     return f"{value:.15g}" if isinstance(value, float) else str(value)
 
 

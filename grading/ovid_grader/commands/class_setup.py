@@ -6,19 +6,27 @@ import argparse
 import contextlib
 import functools
 import glob
+import hashlib
 import os
 import shlex
 import subprocess
 from collections import Counter
+from dataclasses import replace
+from pathlib import Path
 
 from ovid_grader import sources
 from ovid_grader.commands import class_options
 from ovid_grader.commands import options as command_line
 from ovid_grader.commands.class_settings import Settings
 from ovid_grader.course.class_records import Records, Setup, hash_files, hash_values
+from ovid_grader.intake import scripts
 from ovid_grader.lab import lab_model
+from ovid_grader.lab.cases import ENDINGS, Case
 from ovid_grader.lab.graded_lab import GradedLab
+from ovid_grader.lab.lab_files import HIDDEN, Files
+from ovid_grader.lab.system_lab import SystemLab
 from ovid_master import CHECKOUT
+from ovid_master.script import lab_file
 from ovid_master.system import own_program
 
 # The class sets these for each grader itself.
@@ -57,12 +65,46 @@ def of(parser: argparse.ArgumentParser, options: argparse.Namespace, lab: Graded
                 [program, "--version"], stdin=subprocess.DEVNULL, capture_output=True, check=False
             )
             version = said.stdout.decode(errors="replace").partition("\n")[0].removeprefix("ovid ")
-    models = sorted(glob.glob(os.path.join(glob.escape(lab.home()), lab_model.FILES)))
-    rules = hash_values(lab.rules(), hash_files(models))
     words = command_line.same_options(parser, options, NOT_IN_SETUP)
     return Setup(
-        version or "of unknown version", _hash_code(lab.traits.needs_ovid), shlex.join(words), rules[:8]
+        version or "of unknown version", _hash_code(lab.traits.needs_ovid), shlex.join(words), hash_lab(lab)
     )
+
+
+def hash_lab(lab: GradedLab, line_end: bytes = b"\n") -> str:
+    """A hash of the lab's description and model. In the files that only ovid reads, CRLF becomes `line_end`."""
+
+    def with_line_end(files: Files, names: set[str]) -> Files:
+        return {
+            name: file._replace(data=file.data.replace(b"\r\n", line_end)) if name in names else file
+            for name, file in files.items()
+        }
+
+    if isinstance(lab, SystemLab):
+        public, hidden = (with_line_end(files, lab.systems()) for files in (lab.files, lab.hidden_files))
+        lab = replace(lab, files=public, hidden_files=hidden)
+    models = [
+        hashlib.sha256(Path(path).read_bytes().replace(b"\r\n", line_end)).hexdigest()
+        for path in _models(lab)
+    ]
+    return hash_values(lab.rules(), hash_values(*models))[:8]
+
+
+def file_states(lab: GradedLab, cases: list[Case]) -> dict[str, tuple[int, int] | None]:
+    """The time and the size of each file that a verdict depends on, or None if it does not exist."""
+    hidden = [os.path.join(HIDDEN, name) for name in lab.hidden_files] if isinstance(lab, SystemLab) else []
+    paths = [os.path.join(lab.home(), name) for name in (lab_file.FILE, scripts.BUILD, *lab.files, *hidden)]
+    paths += [*_models(lab), *(case.path + ending for case in cases if case.path for ending in ENDINGS)]
+    states: dict[str, tuple[int, int] | None] = dict.fromkeys(paths)
+    for path in paths:
+        with contextlib.suppress(OSError):
+            status = os.stat(path)
+            states[path] = status.st_mtime_ns, status.st_size
+    return states
+
+
+def _models(lab: GradedLab) -> list[str]:
+    return sorted(glob.glob(os.path.join(glob.escape(lab.home()), lab_model.FILES)))
 
 
 def keeps_unlisted_tests(options: argparse.Namespace, lab: GradedLab) -> bool:

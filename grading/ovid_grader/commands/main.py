@@ -68,11 +68,23 @@ class Grading:
 
     def __init__(self, words: list[str], watch: Watch | None = None) -> None:
         """With `watch`, this is one of its rounds."""
-        self.call, self._watch = watch.call(words) if watch else Call(words), watch
-        self._words = words
-        self.parser, self.options, self.progress = self.call.parser, self.call.options, self.call.progress
+        self._words, self._watch = words, watch
+        self._begin(watch.call(words) if watch else Call(words))
+
+    def _begin(self, call: Call) -> None:
+        self.call, self.parser, self.options, self.progress = call, call.parser, call.options, call.progress
 
     def main(self) -> int:
+        """Returns the exit status."""
+        if self.options.out is None or self.options.dry_run:
+            return self._run()
+        from ovid_grader.course import folder_lock
+
+        with folder_lock.held(self.options.out, bool(self.options.shard), self.progress.note):
+            self._begin(Call(self._words))  # Another command may have changed the settings before the lock.
+            return self._run()
+
+    def _run(self) -> int:
         """Everything that can be wrong with the call is found before anything runs."""
         options = self.options
         if options.doctor:
@@ -80,6 +92,7 @@ class Grading:
 
             return ALL_CORRECT if doctor.report(self.progress.say) else SOME_WRONG
         if options.settings and options.settings.stored:
+            options.settings.check_paths()
             self.progress.note(options.settings.describe())
         choice, failed = self._choose()
         lab = choice.lab

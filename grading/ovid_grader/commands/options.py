@@ -403,10 +403,12 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     options, typed = parser.parse_args(words), _typed(parser, words)
     options.settings = None
     if options.export is not None or options.out is not None:
+        class_options.check_repeats(parser, words)
         options.settings = Settings(parser, typed)
         recorded = _typed(parser, options.settings.words())
         typed = {**{name: typed[name] for name in typed.keys() & class_options.PER_COMMAND}, **recorded}
         options = argparse.Namespace(**{**vars(parser.parse_args([])), **typed, "settings": options.settings})
+    options.words = words
     options.typed = set(typed)  # on the command line, or in the settings of its class
     if options.folder is not None:
         options.submission = _submission_argument(options)

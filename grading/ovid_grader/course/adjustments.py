@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from ovid_grader.intake import written_numbers
+from ovid_grader.intake.written_numbers import NUMBER
 from ovid_grader.lab.cases import UsageError
 
-NUMBER = r"\d{1,9}(?:[.,]\d{1,9})?"
 # The name ends at the first `=` before a score, since a reason can have one too.
 FORM = re.compile(rf"(.+?) *= *([+-]?) *({NUMBER})(?: */ *({NUMBER}))? *(?::(.*))?", re.DOTALL)
 
@@ -50,7 +51,11 @@ def parse(text: str, place: str, maximum: float, reason: str | None) -> tuple[st
     reason = " ".join((own_reason or reason or "").split())
     if not reason:
         raise UsageError(f"{place} {text}: give the reason with --reason; the student's page shows it")
-    adjustment = Adjustment(sign, _number(amount), _number(own_maximum) if own_maximum else maximum, reason)
+    try:
+        out_of = written_numbers.parse(own_maximum) if own_maximum else maximum
+        adjustment = Adjustment(sign, written_numbers.parse(amount), out_of, reason)
+    except ValueError as error:
+        raise UsageError(f"{place} {text}: {error}") from None
     # Extra credit is possible, but this is a score in another unit or a slip.
     if adjustment.maximum and adjustment.amount > 2 * adjustment.maximum:
         raise UsageError(
@@ -60,5 +65,7 @@ def parse(text: str, place: str, maximum: float, reason: str | None) -> tuple[st
     return name, adjustment
 
 
-def _number(text: str) -> float:
-    return float(text.replace(",", "."))
+def has_reason(text: str) -> bool:
+    """Whether the value of `--adjust` ends with its own reason."""
+    found = FORM.fullmatch(text.strip())
+    return bool(found and found[5] and found[5].strip())

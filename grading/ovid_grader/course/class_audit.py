@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import getpass
-import os
 from dataclasses import dataclass, replace
-from datetime import datetime
 
-from ovid_grader.course import class_changes
+from ovid_grader.course import class_changes, class_history, manual_marks
 from ovid_grader.course.class_grades import GRADED, NO_SUBMISSION, Grade
-from ovid_grader.course.class_ledger import LEFT, Change, Ledger, Standing
+from ovid_grader.course.class_ledger import BY_TEACHER, LEFT, Change, Ledger, Standing
 from ovid_grader.course.class_records import Record, hash_values
 from ovid_grader.course.class_results import Results
 from ovid_grader.course.class_verdicts import Verdicts
+from ovid_grader.intake.students import Student
 from ovid_grader.report.reports import number
 
 
@@ -44,6 +42,14 @@ class Audit:
             adjusted_upload_hash=adjusted if adjustment else "",
             graded_at=grade.graded_at,
             code=self.verdicts.setup.code,
+            late_days=entry.late.late_days,
+            is_penalty_of_maximum=entry.late.is_of_maximum,
+            marks=manual_marks.describe(entry.marks),
+            reserved=self.results.scale.reserved,
+            attempt=entry.attempt.label if entry.attempt else "",
+            last_attempt=entry.student.attempts[-1].label if entry.student.attempts else "",
+            takes_best=entry.takes_best,
+            others_graded_at=grade.others_graded_at,
         )
 
     def change(self, grade: Grade) -> Change | None:
@@ -52,7 +58,7 @@ class Audit:
         old, new = self.ledger.standing(student.key), self.standing(grade)
         if old == new:
             return None
-        change = stamped(student.key, student.name, old, new)
+        change = stamped(student, old, new)
         if old is None or old.status == LEFT:
             return replace(change, causes=_causes(Standing(None, new.maximum, "", new.total), new))
         causes = _of_upload(old, new) + _causes(old, new)
@@ -79,30 +85,23 @@ class Audit:
     def departures(self, keys: set[str]) -> list[Change]:
         """The entries of the students who are no longer among these."""
         return [
-            stamped(last.student, last.name, last.standing, Standing(None, self.results.maximum, LEFT))
+            stamped(
+                Student(last.student, last.name), last.standing, Standing(None, self.results.maximum, LEFT)
+            )
             for last in self.ledger.latest()
             if last.student not in keys and last.standing.status != LEFT
         ]
 
     def record(self, key: str, standing: Standing) -> Record | None:
         """The record behind a standing."""
-        records = self.verdicts.records.history(key) if standing.graded_at else ()
-        return next((record for record in records if record.graded_at == standing.graded_at), None)
+        return self.verdicts.records.graded_at(key, standing.graded_at)
 
 
-def stamped(key: str, name: str, old: Standing | None, new: Standing, at: float | None = None) -> Change:
+def stamped(student: Student, old: Standing | None, new: Standing, at: float | None = None) -> Change:
     """An entry without a cause. Without a time, it is this user's, and made now."""
-    time = (datetime.now() if at is None else datetime.fromtimestamp(at)).astimezone()
-    by = _user() if at is None else ""
     score, status = (old.score, old.status) if old else (None, "")
-    return Change(time.isoformat(timespec="seconds"), by, key, name, score, status, new)
-
-
-def _user() -> str:
-    try:
-        return os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # A container's user may have no name.
-        return f"user {os.getuid()}"
+    ids = {column: value for column, value in student.ids.items() if value}
+    return Change(*class_history.stamp(at), student.key, student.name, score, status, new, ids=ids)
 
 
 def _of_upload(old: Standing, new: Standing) -> list[str]:
@@ -112,7 +111,13 @@ def _of_upload(old: Standing, new: Standing) -> list[str]:
         return []
     if not new.upload_hash:
         return ["the upload is no longer in the export"]
-    return ["the teacher's copy has changed" if new.is_override else "a new upload"]
+    if new.is_override:
+        return ["the teacher's copy has changed"]
+    if new.attempt != old.attempt and (
+        new.attempt != new.last_attempt or old.last_attempt == new.last_attempt
+    ):
+        return [f"{new.attempt} counts"]
+    return ["a new upload"]
 
 
 def _causes(old: Standing, new: Standing) -> list[str]:
@@ -122,6 +127,16 @@ def _causes(old: Standing, new: Standing) -> list[str]:
         was = f" instead of {old.penalty_percent:g} %" * bool(old.status)
         deadline = f"due {new.due}" if new.due else "no deadline"
         causes.append(f"a late penalty of {new.penalty_percent:g} %{was} ({deadline})")
+    elif old.is_penalty_of_maximum != new.is_penalty_of_maximum:
+        causes.append(
+            f"the late penalty is a share of the {'maximum' if new.is_penalty_of_maximum else 'score'}"
+        )
+    if old.late_days != new.late_days:
+        causes.append(f"late days spent: {new.late_days}")
+    if old.marks != new.marks:
+        causes.append(BY_TEACHER + (f"given marks: {new.marks}" if new.marks else "removed the marks"))
+    if old.reserved != new.reserved:
+        causes.append(f"the teacher's marks are worth {number(new.reserved)} points")
     if old.total != new.total:
         causes.append(f"the tests are worth {number(new.total)} points instead of {number(old.total)}")
     elif old.tests_hash not in ("", new.tests_hash):

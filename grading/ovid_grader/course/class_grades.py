@@ -1,10 +1,11 @@
-"""Computes a student's grade from the stored outcomes, the current points, the late penalty and an adjustment."""
+"""Computes a student's grade from the outcomes, the current points, marks, the late penalty and an adjustment."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from ovid_grader.course import late_policy
 from ovid_grader.course.class_entries import Entry
 from ovid_grader.course.class_records import Outcome, Record
 from ovid_grader.judge.checks import NOT_RUN, count_gaps
@@ -13,6 +14,7 @@ from ovid_grader.report.reports import number
 
 GRADED, BUILD_FAILED, UNDECIDED = "graded", "build failed", "undecided"
 NO_SUBMISSION, UNUSABLE, NOT_GRADED = "no submission", "unusable", "not graded"
+UNMARKED = "unmarked"
 
 
 @dataclass(frozen=True)
@@ -40,22 +42,35 @@ class Grade:
     failed_regrade: str = ""  # why the latest record gives no score, so that an earlier one counts
     warnings: list[str] = field(default_factory=list)  # from comparing it with other grades
     held: Held | None = None
+    others_graded_at: tuple[float, ...] = ()  # identify the records of the attempts that do not count
+
+    @property
+    def before_penalty(self) -> float | None:
+        """What the tests and the marks give."""
+        if self.raw_score is None or self.status == UNMARKED:
+            return None
+        marks = sum(mark.points or 0.0 for mark in self.entry.marks)
+        # A deduction takes no score below 0, as with an adjustment.
+        return max(min(self.raw_score, 0.0), self.raw_score + self.entry.scale.in_points(marks, self.total))
+
+    @property
+    def whole(self) -> float:
+        """The highest score, with the marks."""
+        return self.entry.scale.whole(self.total)
 
     @property
     def earned(self) -> float | None:
         """The score after the late penalty."""
-        if self.raw_score is None:
-            return None
-        # Deductions can make a score negative, which a penalty must not raise.
-        return round(self.raw_score - max(0.0, self.raw_score) * self.entry.penalty_percent / 100, 6)
+        score = self.before_penalty
+        return None if score is None else self.entry.late.applied(score, self.whole)
 
     @property
     def score(self) -> float | None:
-        """The final score, out of `total`."""
+        """The final score, out of `whole`."""
         if self.held:
             return self.held.score
         adjustment = self.entry.adjustment
-        score = adjustment.applied(self.earned, self.total) if adjustment else self.earned
+        score = adjustment.applied(self.earned, self.whole) if adjustment else self.earned
         return None if score is None else round(score, 9)
 
     @property
@@ -73,7 +88,9 @@ class Grade:
     @property
     def is_open(self) -> bool:
         """Whether the student submitted something and still has no final score that can be imported."""
-        is_unfinished = self.status in (UNUSABLE, NOT_GRADED, UNDECIDED) or bool(self.failed_regrade)
+        is_unfinished = self.status in (UNUSABLE, NOT_GRADED, UNDECIDED, UNMARKED) or bool(
+            self.failed_regrade
+        )
         return (is_unfinished and not self.is_set_by_hand) or self.entry.is_unmatched or self.held is not None
 
     def problem(self) -> str:
@@ -93,6 +110,8 @@ class Grade:
             found.append("no test passed")
         if self.entry.adjustment and self.score is None:
             found.append("the adjustment has no score to change; one without a sign sets the score")
+        if self.status == NO_SUBMISSION and any(mark.points for mark in self.entry.marks):
+            found.append("the marks count only with an upload; --adjust sets a score")
         if self.failed_regrade:
             found.append(
                 f"the earlier verdicts count, because the regrade is incomplete: {self.failed_regrade}"
@@ -105,6 +124,26 @@ class Grade:
                 "the race may be in the upload or in the test"
             )
         return found + self.warnings + self.entry.warnings
+
+
+def counting(grades: list[Grade]) -> Grade:
+    """The student's grade, given that of each attempt that may count. It has a score only if all of them have one."""
+    usable = [grade for grade in grades if grade.status != UNUSABLE] or grades
+    chosen = next((grade for grade in usable if grade.earned is None), None)
+    if chosen is None:
+        chosen = usable[late_policy.best([(grade.earned or 0.0, grade.entry.late) for grade in usable])]
+    others = [grade for grade in grades if grade is not chosen]
+    warnings = [
+        f"{grade.entry.attempt.label} cannot count, because it is {grade.problem()}"
+        for grade in others
+        if grade.entry.attempt and grade.status == UNUSABLE
+    ]
+    times = tuple(grade.graded_at for grade in others if grade.graded_at)
+    chosen = replace(chosen, others_graded_at=times, warnings=chosen.warnings + warnings)
+    missing = [mark.item for mark in chosen.entry.marks if mark.maximum is not None and mark.points is None]
+    if missing and chosen.raw_score is not None:
+        return replace(chosen, status=UNMARKED, cause=f"--marks has no points for {', '.join(missing)}")
+    return chosen
 
 
 def grade_of(

@@ -56,7 +56,7 @@ def take(choices: list[Choice], verdicts: Verdicts) -> None:
     """Adds the chosen records to the folder, each with the failed regrade that followed it, if any."""
     for choice in (each for each in choices if each.source != verdicts.records):
         record = verdicts.counting(choice.entry, choice.source)
-        latest = choice.source.load(choice.entry.student.key)
+        latest = verdicts.stored(choice.entry, choice.source) or choice.source.load(choice.entry.student.key)
         for each in filter(None, [latest] if record == latest else [record, latest]):
             verdicts.add(choice.entry, each)
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import statistics
 from collections import Counter
+from dataclasses import dataclass
 from urllib.parse import quote
 
 from ovid_grader.course import feedback_page
-from ovid_grader.course.class_grades import GRADED, Grade
+from ovid_grader.course.class_grades import Grade
+from ovid_grader.course.class_history import Command
 from ovid_grader.course.class_ledger import FILE as LEDGER
 from ovid_grader.course.class_ledger import Change
 from ovid_grader.course.filled_roster import Conflict, Target
@@ -20,27 +22,36 @@ BINS = 10
 BAR_REM_MAX = 8.0
 
 
+@dataclass(frozen=True)
+class Gradebook:
+    """What the page says about the gradebook. All its scores are in the gradebook's unit."""
+
+    files: list[str]  # it is the first, and the others are uploaded too
+    conflicts: list[Conflict]
+    target: Target | None
+    scaled: feedback_page.Scaled
+    maximum: float
+
+
 def render(
     grades: list[Grade],
     lab: str,
     cases: list[Case],
     export: Export,
-    target: Target | None,
-    files: list[str],
-    conflicts: list[Conflict],
+    book: Gradebook,
     changes: list[Change],
+    commands: list[Command],
 ) -> str:
-    """The page. `files` are the gradebook and the other files to upload, and `changes` the ledger's entries."""
-    links = _links(grades)
-    replaced = [[links[each.student.key], each.text] for each in conflicts]
-    points = sum(case.points for case in cases)
+    """The page. `changes` are the ledger's entries."""
+    links, target = _links(grades), book.target
+    replaced = [[links[each.student.key], each.text] for each in book.conflicts]
     counts = Counter(grade.status for grade in grades).most_common()
     written = f"last changed {changes[-1].time()}" if changes else "not graded yet"
     body = [
         tag("h1", f"Lab {lab}"),
         tag(
             "div",
-            f"Export: {export.system}; {len(cases)} tests, {number(points)} points; {written}",
+            f"Export: {export.system}; {len(cases)} tests, {number(book.maximum)} points; {written}",
             class_="soft",
         ),
         tag(
@@ -50,7 +61,7 @@ def render(
         ),
         tag(
             "p",
-            *(part for name in files for part in (tag("a", name, href=name), ". ")),
+            *(part for name in book.files for part in (tag("a", name, href=name), ". ")),
             "This page shows hidden tests; do not share it.",
         ),
         *(
@@ -66,13 +77,14 @@ def render(
         *_section(
             "Changed scores", _changes(changes, links), "No score has changed since it was first given."
         ),
+        *_commands(commands),
         *_origins(grades, links),
-        *_section("Scores", _scores(grades, points), "No student has a score yet."),
+        *_section("Scores", _scores(grades, book), "No student has a score yet."),
         *_section("Tests that fail most", _failures(grades, cases, links), "No test failed."),
         *_section(
             "Flaky verdicts", _flaky(grades, links), "No test had different verdicts for the same submission."
         ),
-        *_section("Students", _students(grades, links), "None."),
+        *_section("Students", _students(grades, links, book), "None."),
     ]
     return page(f"Class results: {lab}", body)
 
@@ -115,23 +127,37 @@ def _attention(grades: list[Grade], export: Export) -> Html | None:
 
 
 def _changes(changes: list[Change], links: dict[str, Html]) -> Html | None:
-    """The entries after each student's first score, latest first."""
-    scored: set[str] = set()
+    """Latest first. The table of students has each one's first score, so only a teacher's decision is repeated."""
     rows = []
     for change in changes:
-        if change.is_notable and (change.student in scored or change.old_score is not None):
+        if change.is_by_teacher or (change.old_status and (change.is_notable or change.causes)):
             why = [*change.causes, *change.verdicts(), *change.details]
-            when = join([change.time(), tag("div", change.by, class_="soft")])
+            who = ", ".join(filter(None, [f"command {change.command}", change.by]))
+            when = join([change.time(), tag("div", who, class_="soft")])
             student = links.get(change.student, change.name)
             rows.append([student, when, change.scores(), join(tag("div", line) for line in why)])
-        if change.standing.score is not None:
-            scored.add(change.student)
     if not rows:
         return None
     caption = tag(
         "p", "These are the gradebook's scores. ", tag("a", LEDGER, href=LEDGER), " has all entries."
     )
     return join([caption, table(["Student", "When", "Score", "Why"], rows[::-1])])
+
+
+def _commands(commands: list[Command]) -> list[Html]:
+    if len(commands) < 2:
+        return []
+    rows = [
+        [
+            str(each.number),
+            each.at[:16].replace("T", " "),
+            each.by,
+            tag("code", each.words) if each.words else "",
+        ]
+        for each in reversed(commands)
+    ]
+    caption = tag("p", tag("code", "--undo N"), " returns the class to its state before command N.")
+    return [tag("h2", "Commands"), caption, table(["Command", "When", "By", "Options"], rows)]
 
 
 def _origins(grades: list[Grade], links: dict[str, Html]) -> list[Html]:
@@ -147,8 +173,9 @@ def _copies(grades: list[Grade], links: dict[str, Html]) -> list[Html]:
     )
 
 
-def _scores(grades: list[Grade], points: float) -> Html | None:
-    scores = [grade.score for grade in grades if grade.score is not None]
+def _scores(grades: list[Grade], book: Gradebook) -> Html | None:
+    points = book.maximum
+    scores = [score for grade in grades if (score := book.scaled(grade.score)) is not None]
     if not scores or not points:
         return None
     # Full points have their own bar, which they share with extra credit.
@@ -175,7 +202,7 @@ def _scores(grades: list[Grade], points: float) -> Html | None:
 
 
 def _failures(grades: list[Grade], cases: list[Case], links: dict[str, Html]) -> Html | None:
-    graded = [grade for grade in grades if grade.status == GRADED]
+    graded = [grade for grade in grades if _has_verdicts(grade)]
     failing = [(case, [each for each in graded if not each.outcomes[case.name].is_correct]) for case in cases]
     rows = []
     for case, students in sorted(failing, key=lambda pair: -len(pair[1])):
@@ -204,6 +231,10 @@ def _failures(grades: list[Grade], cases: list[Case], links: dict[str, Html]) ->
     return table(["Test", "Failed by", "Share"], rows, (1, 2)) if rows else None
 
 
+def _has_verdicts(grade: Grade) -> bool:
+    return grade.raw_score is not None and bool(grade.outcomes)
+
+
 def _flaky(grades: list[Grade], links: dict[str, Html]) -> Html | None:
     rows = [
         [links[grade.entry.student.key], name, outcome.verdict, outcome.flaky]
@@ -214,12 +245,13 @@ def _flaky(grades: list[Grade], links: dict[str, Html]) -> Html | None:
     return table(["Student", "Test", "Counted as", "What happened"], rows) if rows else None
 
 
-def _students(grades: list[Grade], links: dict[str, Html]) -> Html:
+def _students(grades: list[Grade], links: dict[str, Html], book: Gradebook) -> Html:
     rows = []
     for grade in grades:
         entry = grade.entry
         passed = sum(outcome.is_correct for outcome in grade.outcomes.values())
-        score = "" if grade.score is None else str(number(round(grade.score, 2)))
-        tests = str(passed) if grade.status == GRADED else ""
+        value = book.scaled(grade.score)
+        score = "" if value is None else str(number(value))
+        tests = str(passed) if _has_verdicts(grade) else ""
         rows.append([links[entry.student.key], score, grade.status, tests, entry.lateness()])
     return table(["Student", "Score", "Status", "Tests passed", "Deadline"], rows, (1, 3))

@@ -25,6 +25,7 @@ class Task:
 
     cases: list[Case]
     entries: list[Entry] = field(default_factory=list)
+    record: Record | None = None  # if it was graded ahead of the others, and is not stored yet
 
 
 def run(

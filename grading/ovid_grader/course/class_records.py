@@ -1,8 +1,9 @@
 """The stored verdicts of a class.
 
 `records/KEY.json` is a student's latest record. Before another replaces it, it is copied to `records/earlier/KEY/`,
-where nothing is ever changed. A verdict counts while the hashes of its submission and its test match. Its setup only
-tells a rerun what to grade again. Points are not stored, so changing them needs no regrading.
+where nothing is ever changed. A verdict counts while the hashes of its submission and its test match, so each of a
+student's attempts has its own latest record. A verdict's setup only tells a rerun what to grade again. Points are not
+stored, so changing them needs no regrading.
 
 `earlier_records.py` converts the formats 1 to 3.
 """
@@ -13,18 +14,16 @@ import functools
 import hashlib
 import json
 import os
-import shutil
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass, field
-from pathlib import Path
 from typing import Any
 
 from ovid_grader.course import earlier_records
+from ovid_grader.course.transaction import Transaction
 from ovid_grader.judge.checks import CORRECT, Check, Checks
 from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.lab.cases import Case, UsageError
-from ovid_grader.report.report_files import write_whole
 
 FORMAT = 4
 # Among the conditions of an outcome whose lab has learned its tests from a run.
@@ -101,6 +100,10 @@ class Outcome:
         """Whether the test earns its points."""
         return self.verdict == CORRECT
 
+    def is_of(self, case: Case) -> bool:
+        """Whether it is a verdict of the test as it is now. Up to 0.7.0, the hash included the line ends."""
+        return self.test_hash in (hash_test(case), _hash_test(case.script, case.expected, _below(case)))
+
     def score(self, case: Case) -> float:
         """The points that it earns. With extra credit they exceed the test's, and a deduction is negative."""
         return case.score(self.is_correct, self.credit, self.extra)
@@ -135,7 +138,7 @@ class Record:
     def outcome_of(self, case: Case) -> Outcome | None:
         """The test's outcome, unless the test has changed since."""
         outcome = self.outcomes.get(case.name)
-        return outcome if outcome and outcome.test_hash == hash_test(case) else None
+        return outcome if outcome and outcome.is_of(case) else None
 
 
 @dataclass(frozen=True)
@@ -144,6 +147,11 @@ class Records:
 
     results: str
     lab: str
+    files: Transaction = field(
+        default_factory=Transaction, compare=False
+    )  # with the records that a command adds
+    # The submission's hash and the time of each earlier record that has been read. Records can be large.
+    _index: dict[str, tuple[str, float]] = field(default_factory=dict, compare=False)
 
     def path(self, key: str) -> str:
         """The file of a student's record."""
@@ -153,61 +161,74 @@ class Records:
         """A student's latest record, if there is one."""
         return self._read(self.path(key))
 
-    def history(self, key: str) -> Iterator[Record]:
-        """All records of a student, latest first."""
-        paths = [self.path(key), *map(str, reversed(self._earlier(key)))]
-        return filter(None, map(self._read, paths))
+    def history(self, key: str, submission_hash: str | None = None) -> Iterator[Record]:
+        """All records of a student, or those of one submission, latest first."""
+        return self._matching(key, lambda hashed, _: submission_hash in (None, hashed))
+
+    def graded_at(self, key: str, time: float) -> Record | None:
+        """The record that a standing names."""
+        return next(self._matching(key, lambda _, own: own == time), None) if time else None
 
     def add(self, key: str, record: Record) -> None:
         """Makes `record` the latest. At any moment, every record before it is in some file."""
-        latest, folder = Path(self.path(key)), Path(self.results, FOLDER, EARLIER, key)
-        try:
-            if latest.exists():
-                earlier, data = self._earlier(key), latest.read_bytes()
-                # A run that was killed between the two writes has made the copy already.
-                if not earlier or earlier[-1].read_bytes() != data:
-                    folder.mkdir(parents=True, exist_ok=True)
-                    write_whole(str(folder / f"{int(earlier[-1].stem) + 1 if earlier else 1}.json"), data)
-            write_whole(str(latest), json.dumps({"format": FORMAT, **asdict(record)}, indent=1).encode())
-        except OSError as error:
-            raise UsageError(f"cannot write {latest}: {error.strerror}") from error
+        latest = self.path(key)
+        if (data := self._bytes(latest)) is not None:
+            earlier = self._earlier(key)
+            # A run that was killed between the two writes has made the copy already.
+            if not earlier or self._bytes(self._earlier_path(key, earlier[-1])) != data:
+                self.files.write(self._earlier_path(key, max(earlier, default=0) + 1), data)
+        self.files.write(latest, json.dumps({"format": FORMAT, **asdict(record)}, indent=1).encode())
 
     def keys(self) -> list[str]:
         """The students who have a record."""
-        return sorted(path.stem for path in Path(self.results, FOLDER).glob("*.json"))
+        return sorted(self._stems(os.path.join(self.results, FOLDER)))
 
     def check(self) -> None:
         """Raises UsageError if the folder is another lab's."""
         for key in self.keys()[:1]:
             self.load(key)
 
-    def draft(self, folder: str) -> Records:
-        """The same records in another folder, where new ones leave these unchanged."""
-        own, draft = Path(self.results, FOLDER), Path(folder, FOLDER)
-        if own.is_dir():
-            # No file is ever written in place, so links will do.
-            shutil.copytree(own, draft, copy_function=os.symlink)
-        draft.mkdir(parents=True, exist_ok=True)
-        return Records(folder, self.lab)
+    def _matching(self, key: str, is_wanted: Callable[[str, float], bool]) -> Iterator[Record]:
+        if (latest := self.load(key)) and is_wanted(latest.submission_hash, latest.graded_at):
+            yield latest
+        for path in (self._earlier_path(key, number) for number in reversed(self._earlier(key))):
+            if path in self._index and not is_wanted(*self._index[path]):
+                continue
+            if record := self._read(path):
+                self._index[path] = record.submission_hash, record.graded_at
+                if is_wanted(*self._index[path]):
+                    yield record
 
-    def _earlier(self, key: str) -> list[Path]:
-        paths = Path(self.results, FOLDER, EARLIER, key).glob("*.json")
-        return sorted((path for path in paths if path.stem.isdecimal()), key=lambda path: int(path.stem))
+    def _earlier(self, key: str) -> list[int]:
+        stems = self._stems(os.path.join(self.results, FOLDER, EARLIER, key))
+        return sorted(int(stem) for stem in stems if stem.isdecimal())
+
+    def _earlier_path(self, key: str, number: int) -> str:
+        return os.path.join(self.results, FOLDER, EARLIER, key, f"{number}.json")
+
+    def _stems(self, folder: str) -> list[str]:
+        return [name.removesuffix(".json") for name in self.files.names(folder) if name.endswith(".json")]
+
+    def _bytes(self, path: str) -> bytes | None:
+        try:
+            with open(self.files.source(path), "rb") as file:
+                return file.read()
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except OSError as error:
+            raise UsageError(f"{path}: {error.strerror}") from error
 
     def _read(self, path: str) -> Record | None:
+        if (data := self._bytes(path)) is None:
+            return None
         try:
-            with open(path, encoding="utf-8") as file:
-                values = json.load(file)
+            values = json.loads(data)
             version = values.pop("format")
             if version not in (*earlier_records.FORMATS, FORMAT):
                 raise UsageError(
                     f"{path} was written by a later version of ovid; upgrade, or use another folder"
                 )
             record = Record.from_json(values if version == FORMAT else earlier_records.converted(values))
-        except FileNotFoundError:
-            return None
-        except OSError as error:
-            raise UsageError(f"{path}: {error.strerror}") from error
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise UsageError(f"{path} is damaged; delete it to grade this student again") from error
         if record.lab != self.lab:
@@ -224,7 +245,11 @@ def hash_values(*values: object) -> str:
 
 def hash_test(case: Case) -> str:
     """A hash of everything in a test that its verdict depends on."""
-    return _hash_test(case.script, case.expected, json.dumps(getattr(case, "below", None)))
+    return _hash_test(case.script.replace("\r\n", "\n"), case.expected, _below(case))
+
+
+def _below(case: Case) -> str:
+    return json.dumps(getattr(case, "below", None))
 
 
 @functools.cache

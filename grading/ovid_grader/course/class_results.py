@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
 import os
 from collections import Counter
 from dataclasses import dataclass, field
@@ -16,20 +14,22 @@ from ovid_grader.course import (
     feedback_zip,
     filled_roster,
     gradebook,
+    teacher_edits,
 )
 from ovid_grader.course.class_grades import Grade
+from ovid_grader.course.class_history import Command
 from ovid_grader.course.class_ledger import FILE as LEDGER
-from ovid_grader.course.class_ledger import Change
+from ovid_grader.course.class_ledger import Change, Ledger
 from ovid_grader.course.feedback_page import FOLDER as FEEDBACK
 from ovid_grader.course.filled_roster import Target
+from ovid_grader.course.manual_marks import Scale
+from ovid_grader.course.transaction import Transaction, make_folder
 from ovid_grader.intake.class_export import Export
-from ovid_grader.intake.students import PLAIN
+from ovid_grader.intake.students import PLAIN, Student
 from ovid_grader.lab.cases import Case, UsageError
-from ovid_grader.report.report_files import write_whole
 from ovid_grader.report.reports import number
 
 GRADEBOOK, WORKBOOK, DETAILS, OVERVIEW = "gradebook.csv", "gradebook.xlsx", "details.csv", "index.html"
-LOCK = ".lock"
 CONCERNS_PRINTED_MAX = 20
 
 
@@ -50,17 +50,23 @@ class Results:
     lab: str
     cases: list[Case]  # that count
     target: Target | None = None  # the roster's column
-    _is_locked: bool = field(default=False, init=False)
+    scale: Scale = field(default_factory=Scale)
+    files: Transaction = field(default_factory=Transaction)
 
     @property
     def points(self) -> float:
-        """The highest possible score."""
+        """The points of all tests."""
         return sum(case.points for case in self.cases)
+
+    @property
+    def whole(self) -> float:
+        """The highest score, with the marks."""
+        return self.scale.whole(self.points)
 
     @property
     def maximum(self) -> float:
         """The gradebook's value for all points."""
-        return (self.target and self.points and self.target.column.maximum) or self.points
+        return (self.target and self.points and self.target.column.maximum) or self.whole
 
     def scaled(self, score: float | None) -> float | None:
         """The gradebook's value for a score."""
@@ -70,26 +76,7 @@ class Results:
 
     def unscaled(self, value: float | None) -> float | None:
         """The score that gives a value in the gradebook."""
-        return value * self.points / self.maximum if value is not None and self.maximum else value
-
-    def lock(self, until: contextlib.ExitStack) -> None:
-        """Keeps other commands out of the folder, if it exists. They would undo each other's entries."""
-        if self._is_locked or not os.path.isdir(os.path.join(self.folder, class_records.FOLDER)):
-            return
-        try:
-            file = os.open(os.path.join(self.folder, LOCK), os.O_WRONLY | os.O_CREAT, 0o666)
-        except OSError as error:
-            raise UsageError(f"--out {self.folder}: {error.strerror}") from error
-        until.callback(os.close, file)
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
-            raise UsageError(
-                f"another command is grading into {self.folder}; wait until it has ended"
-            ) from error
-        except OSError:
-            pass  # Some clusters' file systems have no locks.
-        self._is_locked = True
+        return value * self.whole / self.maximum if value is not None and self.maximum else value
 
     def check_apart_from(self, export: str, roster: str | None) -> None:
         """Raises UsageError if writing the results would change the export or the roster, or replace other files."""
@@ -97,7 +84,7 @@ class Results:
         if os.path.commonpath([own, other]) == other:
             raise UsageError(f"--out {self.folder} is inside the export; choose a folder outside it")
         names = (GRADEBOOK, WORKBOOK, DETAILS, OVERVIEW, FEEDBACK, LEDGER, feedback_zip.FILE)
-        if roster and os.path.realpath(roster) in (os.path.join(own, name) for name in names):
+        if roster and os.path.realpath(roster) in (os.path.realpath(f"{own}/{name}") for name in names):
             raise UsageError(f"--roster {roster} would be overwritten by the results; pass a copy of it")
         if not os.path.isdir(os.path.join(own, class_records.FOLDER)):
             for name in names:
@@ -106,74 +93,85 @@ class Results:
                         f"--out {self.folder} has a {name} that ovid did not write; choose another folder"
                     )
 
+    def check_edits(self, ledger: Ledger, students: list[Student]) -> None:
+        """Raises UsageError if publishing would overwrite something that the teacher has typed."""
+        column = self.target.column.header if self.target else self.lab
+        for name in (GRADEBOOK, WORKBOOK, DETAILS):
+            teacher_edits.check_table(
+                Path(self.folder, name), None if name == DETAILS else column, ledger, students
+            )
+        teacher_edits.check_pages([Path(self.folder, OVERVIEW), *Path(self.folder, FEEDBACK).glob("*.html")])
+
     def create(self) -> None:
-        """Creates the folder, so that only its owner can read it."""
+        """Creates the folders that show that this one has a class."""
         try:
-            os.makedirs(self.folder, 0o700, exist_ok=True)
             for name in (class_records.FOLDER, FEEDBACK):
-                os.makedirs(os.path.join(self.folder, name), 0o700, exist_ok=True)
+                make_folder(os.path.join(self.folder, name))
         except OSError as error:
             raise UsageError(f"--out {self.folder}: {error.strerror}") from error
 
-    def write_feedback(self, grade: Grade, history: list[Change]) -> None:
-        """Writes a student's page. One whose score is held keeps the page that explains it."""
-        if grade.held and os.path.exists(os.path.join(self.folder, feedback_page.path(grade))):
-            return
-        scale = (self.scaled(grade.score), self.maximum)
-        self._write(
-            feedback_page.path(grade), feedback_page.render(grade, self.lab, self.cases, scale, history)
-        )
+    def has_feedback(self, grade: Grade) -> bool:
+        """Whether the student has a page."""
+        return os.path.exists(os.path.join(self.folder, feedback_page.path(grade)))
 
-    def write_class(self, grades: list[Grade], export: Export, changes: list[Change]) -> Published:
+    def write_feedback(self, grade: Grade, history: list[Change]) -> None:
+        """Writes a student's page."""
+        page = feedback_page.render(grade, self.lab, self.cases, self.scaled, self.maximum, history)
+        self._write_page(feedback_page.path(grade), page)
+
+    def write_class(
+        self, grades: list[Grade], export: Export, changes: list[Change], commands: list[Command]
+    ) -> Published:
         """Writes the gradebook and the overview, and removes the pages of students who have left the export."""
         rows = [
             gradebook.Row(
                 grade.entry.student,
                 grade.score,
                 grade.status,
-                grade.raw_score,
+                grade.before_penalty,
                 grade.entry.penalty_percent,
                 "; ".join(grade.concerns()),
             )
             for grade in grades
         ]
         published = self._write_gradebook(rows, export.why_no_gradebook)
-        if feedback_zip.write(self.folder, grades, export.system):
+        if feedback_zip.write(self.folder, grades, export.system, self.files):
             published.files.append(feedback_zip.FILE)
-        page = class_overview.render(
-            grades, self.lab, self.cases, export, self.target, published.files, published.conflicts, changes
+        book = class_overview.Gradebook(
+            published.files, published.conflicts, self.target, self.scaled, self.maximum
         )
-        self._write(OVERVIEW, page)
+        self._write_page(
+            OVERVIEW, class_overview.render(grades, self.lab, self.cases, export, book, changes, commands)
+        )
         current = {feedback_page.path(grade) for grade in grades}
-        for name in os.listdir(os.path.join(self.folder, FEEDBACK)):
+        for name in self.files.names(os.path.join(self.folder, FEEDBACK)):
             if name.endswith(".html") and f"{FEEDBACK}/{name}" not in current:
-                os.unlink(os.path.join(self.folder, FEEDBACK, name))
+                self.files.remove(os.path.join(self.folder, FEEDBACK, name))
         return published
 
     def _write_gradebook(self, rows: list[gradebook.Row], problem: str) -> Published:
-        files: dict[str, str | bytes] = {}
+        files: dict[str, bytes] = {}
         conflicts: list[filled_roster.Conflict] = []
         if self.target:
             data, conflicts = self.target.fill(rows)
             files[GRADEBOOK if self.target.suffix == ".csv" else WORKBOOK] = data
         elif not problem:
-            files[GRADEBOOK] = gradebook.text(rows, rows[0].student.gradebook, self.lab, self.points)
+            files[GRADEBOOK] = _encoded(gradebook.text(rows, rows[0].student.gradebook, self.lab, self.whole))
         if self.target or problem:
-            files[DETAILS] = gradebook.text(rows, PLAIN, self.lab, self.points)
-        for name in (GRADEBOOK, WORKBOOK, DETAILS):
-            if name in files:
-                self._write(name, files[name])
-            else:
-                Path(self.folder, name).unlink(missing_ok=True)  # It has an earlier run's scores.
+            files[DETAILS] = _encoded(gradebook.text(rows, PLAIN, self.lab, self.whole))
+        teacher_edits.write_tables(self.folder, files, self.files)
+        for name in {GRADEBOOK, WORKBOOK, DETAILS} - files.keys():
+            self.files.remove(os.path.join(self.folder, name))  # It has an earlier run's scores.
         return Published([next(iter(files))], conflicts, problem)
 
     def describe(self, grade: Grade) -> str:
         """A student's result in a few words."""
-        if grade.earned is None or grade.cause:
+        score = self.scaled(grade.earned)
+        if score is None or grade.cause:
             return grade.problem()
         penalty = grade.entry.penalty_percent
         late = f", after a late penalty of {number(penalty)} %" if penalty else ""
-        return f"{number(grade.earned)} of {number(self.points)} points{late}"
+        return f"{number(score)} of {number(self.maximum)} points{late}"
 
     def summary(
         self, grades: list[Grade], unassigned: list[tuple[str, str]], out: str, published: Published | None
@@ -206,9 +204,9 @@ class Results:
         files = " and ".join(os.path.join(out, name) for name in published.files)
         return [*lines, f"wrote {files}; the overview is {os.path.join(out, OVERVIEW)}"]
 
-    def _write(self, name: str, data: str | bytes) -> None:
-        path = os.path.join(self.folder, name)
-        try:
-            write_whole(path, data if isinstance(data, bytes) else data.encode("utf-8", "replace"))
-        except OSError as error:
-            raise UsageError(f"cannot write {path}: {error.strerror}") from error
+    def _write_page(self, name: str, page: str) -> None:
+        self.files.write(os.path.join(self.folder, name), teacher_edits.sealed(_encoded(page)))
+
+
+def _encoded(text: str) -> bytes:
+    return text.encode("utf-8", "replace")

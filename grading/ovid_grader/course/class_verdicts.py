@@ -26,6 +26,7 @@ class Verdicts:
     is_ovids_lab: bool
     has_ovids_tests: bool
     class_options: str  # the class's options for verdicts, as its settings have them
+    lab_as_saved: str = ""  # `setup.lab` with the files' own line ends, as records up to 0.7.0 have it
 
     def fresh(self, entry: Entry) -> Record:
         """A record without outcomes."""
@@ -37,21 +38,19 @@ class Verdicts:
         It is the latest, unless that is a regrade that did not finish and an earlier one has verdicts.
         """
         latest = None
-        for record in (source or self.records).history(entry.student.key):
-            is_current = record.submission_hash == entry.submission_hash
+        for record in (source or self.records).history(entry.student.key, entry.submission_hash):
             if not record.problem:
-                return record if is_current and not (latest and record.build_failure) else latest
-            latest = latest or (record if is_current else None)
+                return latest if latest and record.build_failure else record
+            latest = latest or record
         return latest
 
-    def stored(self, entry: Entry) -> Record | None:
-        """The latest record, if it is for the student's current upload."""
-        record = self.records.load(entry.student.key)
-        return record if record and record.submission_hash == entry.submission_hash else None
+    def stored(self, entry: Entry, source: Records | None = None) -> Record | None:
+        """The latest record for the current upload, by default among this folder's."""
+        return next((source or self.records).history(entry.student.key, entry.submission_hash), None)
 
-    def last_complete(self, key: str) -> Record | None:
-        """The latest record of a grading that finished, for any upload."""
-        return next((record for record in self.records.history(key) if not record.problem), None)
+    def last_complete(self, key: str, submission_hash: str | None = None) -> Record | None:
+        """The latest record of a grading that finished, for any upload or for this one."""
+        return next((each for each in self.records.history(key, submission_hash) if not each.problem), None)
 
     def is_old(self, setup: Setup) -> bool:
         """Whether the setup has another version of ovid."""
@@ -64,7 +63,8 @@ class Verdicts:
 
     def has_other_lab(self, setup: Setup) -> bool:
         """Whether the teacher has changed the lab's description or model since."""
-        return setup.lab not in ("", self.setup.lab) and not (self.is_ovids_lab and self.is_old(setup))
+        is_same = setup.lab in ("", self.setup.lab, self.lab_as_saved)
+        return not is_same and not (self.is_ovids_lab and self.is_old(setup))
 
     def old_tests(self, record: Record) -> set[str]:
         """The tests of this run that have a verdict of another version of ovid."""
@@ -110,7 +110,7 @@ class Verdicts:
 
     def grade(self, entry: Entry, cases: list[Case]) -> Grade:
         """The student's grade. A regrade that did not finish takes no score away."""
-        record = self.records.load(entry.student.key)
+        record = self.stored(entry) or self.records.load(entry.student.key)
         grade = self.grade_of(entry, record, cases)
         if record and record.problem and grade.status == NOT_GRADED:
             earlier = self.grade_of(entry, self.counting(entry), cases)
@@ -120,8 +120,8 @@ class Verdicts:
 
     def add(self, entry: Entry, record: Record) -> str:
         """Stores a record. Returns a remark if it has other runs of the same upload than the one before."""
-        earlier = self.last_complete(entry.student.key)
-        if earlier is None or earlier.submission_hash != record.submission_hash or record.build_failure:
+        earlier = self.last_complete(entry.student.key, record.submission_hash)
+        if earlier is None or record.build_failure:
             self.records.add(entry.student.key, record)
             return ""
         # A shard may have had fewer tests than this folder has verdicts for.

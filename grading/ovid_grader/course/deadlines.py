@@ -1,8 +1,7 @@
-"""Deadlines, extensions and the penalty for late submissions."""
+"""Deadlines and extensions."""
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -11,7 +10,6 @@ from datetime import datetime, timedelta, tzinfo
 from ovid_grader.intake import extension_file
 from ovid_grader.lab.cases import UsageError
 
-DAY = timedelta(days=1)
 TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d)(:\d\d)? ?(Z|[+-]\d\d:\d\d)?)?")
 
 
@@ -33,11 +31,6 @@ def parse(text: str, option: str) -> datetime:
     )
 
 
-def days(count: int) -> str:
-    """A number of days, with its unit."""
-    return f"{count} day{'s' * (count != 1)}"
-
-
 def read_extensions(path: str, is_student: Callable[[str], bool]) -> list[tuple[str, str, datetime]]:
     """The place, the student and the last second that is on time for each row of a file."""
     return [(place, name, parse(time, place)) for place, name, time in extension_file.read(path, is_student)]
@@ -45,26 +38,20 @@ def read_extensions(path: str, is_student: Callable[[str], bool]) -> list[tuple[
 
 @dataclass(frozen=True)
 class Deadlines:
-    """When submissions are due, and what lateness costs."""
+    """When submissions are due."""
 
     default: datetime | None = None
-    percent_per_day: float = 0.0
     extensions: dict[str, datetime] = field(default_factory=dict)  # by the student's key
 
-    def is_extended_by(self, time: datetime) -> bool:
-        """Whether `time` is after the deadline of the class."""
-        return self.default is not None and self._lateness(time, self.default) > timedelta()
+    def extension_by(self, time: datetime) -> timedelta:
+        """How far `time` is after the deadline of the class; negative if it is before."""
+        return self.delay(time, self.default)
 
-    def days_late(self, key: str, submitted_at: datetime | None) -> int:
-        """The number of started days after the student's deadline; 0 if either time is unknown."""
-        due = self.extensions.get(key, self.default)
+    def delay(self, submitted_at: datetime | None, due: datetime | None) -> timedelta:
+        """How late an upload is; 0 if either time is unknown."""
         if due is None or submitted_at is None:
-            return 0
-        return max(0, math.ceil(self._lateness(submitted_at.replace(microsecond=0), due) / DAY))
-
-    def penalty_percent(self, key: str, submitted_at: datetime | None) -> float:
-        """The share of the score that the student loses."""
-        return min(100.0, self.percent_per_day * self.days_late(key, submitted_at))
+            return timedelta()
+        return self._lateness(submitted_at.replace(microsecond=0), due)
 
     def _lateness(self, time: datetime, due: datetime) -> timedelta:
         """The time that has passed or the difference on the wall clock. They differ if the clocks have changed."""

@@ -98,7 +98,7 @@ def regrades(records: Records, student: Student) -> list[Change]:
                 Standing(score, 0.0, "undecided" if score is None else GRADED)
                 for score in (each["old_score"], each["new_score"])
             )
-            change = class_audit.stamped(student.key, student.name, old, new, each["at"])
+            change = class_audit.stamped(student, old, new, each["at"])
             causes = ["graded again; these are the points of the tests alone"]
             changes.append(replace(change, causes=causes, tests=each["tests"], details=each["differences"]))
     return changes

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import base64
 import shlex
+from collections.abc import Callable
 
+from ovid_grader.course import manual_marks
 from ovid_grader.course.class_grades import (
     BUILD_FAILED,
     GRADED,
     NO_SUBMISSION,
     NOT_GRADED,
     UNDECIDED,
+    UNMARKED,
     UNUSABLE,
     Grade,
 )
 from ovid_grader.course.class_ledger import Change
-from ovid_grader.course.class_records import Outcome, hash_test
-from ovid_grader.course.deadlines import days
+from ovid_grader.course.class_records import Outcome
 from ovid_grader.judge import replay_file
 from ovid_grader.judge.checks import NOT_RUN, WRONG
 from ovid_grader.lab.cases import Case
@@ -48,9 +50,11 @@ STATES = {
     NO_SUBMISSION: "No submission was received.",
     UNUSABLE: "The upload could not be graded.",
     UNDECIDED: "Your teacher has yet to decide some tests.",
+    UNMARKED: "Your teacher has yet to mark your work.",
     NOT_GRADED: "Grading is not finished.",
     BUILD_FAILED: "The build failed, so no test ran.",
 }
+Scaled = Callable[["float | None"], "float | None"]
 NO_SCRIPTS = "Traces need JavaScript. Download this page and open it in a browser."
 
 
@@ -60,45 +64,78 @@ def path(grade: Grade) -> str:
 
 
 def render(
-    grade: Grade, lab: str, cases: list[Case], scale: tuple[float | None, float], history: list[Change]
+    grade: Grade, lab: str, cases: list[Case], scaled: Scaled, maximum: float, history: list[Change]
 ) -> str:
-    """The page. `scale` has the student's value in the gradebook, and the gradebook's maximum."""
-    name = grade.entry.student.name
-    body = [tag("h1", name), tag("div", f"Lab {lab}", class_="soft"), *_score(grade, *scale), *_upload(grade)]
-    if grade.status in (GRADED, UNDECIDED):
-        body += _tests(grade, cases)
+    """The page. `scaled` converts a score to the unit of the gradebook, whose maximum is `maximum`."""
+    name, value = grade.entry.student.name, scaled(grade.score)
+    state = STATES.get(NOT_GRADED if grade.held else grade.status, "")
+    body = [tag("h1", name), tag("div", f"Lab {lab}", class_="soft")]
+    body.append(
+        tag("p", state if value is None else f"{number(value)} of {number(maximum)} points", class_="score")
+    )
+    # The present upload, tests and rules do not explain a held score.
+    if not grade.held:
+        if value is not None:
+            body += [tag("p", text) for text in (*_calculation(grade, scaled, maximum), state) if text]
+        if grade.status in (UNUSABLE, BUILD_FAILED):
+            body.append(tag("pre", grade.cause))
+        body += [*_upload(grade), *_marks(grade)]
+        if grade.status in (GRADED, UNDECIDED, UNMARKED) and grade.outcomes:
+            body += _tests(grade, cases)
     return page(f"{name}: {lab}", [*body, *_history(history, cases)], OPEN_TRACE)
 
 
-def _score(grade: Grade, value: float | None, maximum: float) -> list[Html]:
-    entry, state = grade.entry, STATES.get(grade.status, "")
-    cause = [tag("pre", grade.cause)] if grade.status in (UNUSABLE, BUILD_FAILED) else []
-    if value is None or grade.score is None:
-        return [tag("p", state, class_="score"), *cause]
-    parts = [tag("p", f"{number(value)} of {number(maximum)} points", class_="score")]
-    if maximum != grade.total:
-        text = f"That is {number(round(grade.score, 2))} of the {number(grade.total)} points of the tests."
-        parts.append(tag("p", text))
-    if grade.version:
-        parts.append(tag("p", f"Graded by {grade.version}.", class_="soft"))
+def _calculation(grade: Grade, scaled: Scaled, maximum: float) -> list[str]:
+    """The steps from the tests to the score, in their order."""
+    entry, steps = grade.entry, []
+    tests, before, after = (scaled(each) for each in (grade.raw_score, grade.before_penalty, grade.earned))
+    if (
+        grade.raw_score is not None
+        and tests is not None
+        and (maximum, tests) != (grade.total, scaled(grade.score))
+    ):
+        text = f"The tests gave {number(grade.raw_score)} of their {number(grade.total)} points"
+        worth = maximum - entry.scale.reserved
+        steps.append(
+            f"{text}." if worth == grade.total else f"{text}, which is {number(tests)} of {number(worth)}."
+        )
+    if before is not None and before != tests:
+        steps.append(f"With your teacher's marks, that makes {number(before)} points.")
     if entry.extension:
-        parts.append(tag("p", f"Your deadline was extended to {entry.extension:%Y-%m-%d %H:%M}."))
-    if entry.days_late:
-        text = f"The submission was {days(entry.days_late)} late."
-        if entry.penalty_percent and grade.raw_score is not None:
-            text += f" It earned {number(grade.raw_score)} points, less a penalty of {number(entry.penalty_percent)} %."
-        parts.append(tag("p", text))
+        steps.append(f"Your deadline was extended to {entry.extension:%Y-%m-%d %H:%M}.")
+    if entry.late.delay:
+        steps.append(f"The submission was {entry.late.delay} late.")
+    if entry.late.late_days:
+        steps.append(f"It has cost you {entry.late_days_text()}, and you have {entry.late_days_left} left.")
+    if entry.late.percent and after is not None:
+        base = " of the maximum" if entry.late.is_of_maximum else ""
+        steps.append(f"A penalty of {number(entry.late.percent)} %{base} leaves {number(after)} points.")
     if entry.adjustment:
         text = entry.adjustment.describe()
-        parts.append(tag("p", text[0].upper() + text[1:]))
-    return [*parts, tag("p", state), *cause] if state else parts
+        steps.append(text[0].upper() + text[1:])
+    return [*steps, f"Graded by {grade.version}."] if grade.version else steps
+
+
+def _marks(grade: Grade) -> list[Html]:
+    rows = [
+        [
+            mark.item,
+            manual_marks.points_text(mark),
+            join(tag("div", line) for line in mark.comment.split("\n")),
+        ]
+        for mark in grade.entry.marks
+        if mark.points is not None or mark.comment
+    ]
+    return (
+        [tag("h2", "Your teacher's marks"), table(["Item", "Points", "Comment"], rows, (1,))] if rows else []
+    )
 
 
 def _history(history: list[Change], cases: list[Case]) -> list[Html]:
     """An entry's details, and its hidden tests, are only for the teacher."""
     visible = {case.name for case in cases if not case.is_hidden}
-    shown = [each for each in history if each.old_score != each.standing.score or each.verdicts(visible)]
-    if all(each.old_score is None for each in shown):
+    shown = [each for each in history if each.old_score != each.standing.score or each.causes]
+    if all(not each.old_status and not each.is_by_teacher for each in shown):
         return []
     # A withdrawn reason may have been meant for another student.
     withdrawn = {each.standing.adjustment for each in history} - {history[-1].standing.adjustment}
@@ -198,7 +235,7 @@ def _script(case: Case, outcome: Outcome) -> str:
     if outcome.failed_run and outcome.failed_run.script is not None:
         return outcome.failed_run.script
     may_be_of_search = outcome.checks is None and is_generated(case) and not outcome.is_correct
-    return "" if may_be_of_search or outcome.test_hash != hash_test(case) else case.script
+    return "" if may_be_of_search or not outcome.is_of(case) else case.script
 
 
 def _numbered(script: str) -> str:

@@ -6,7 +6,6 @@ mod/assign/feedback/file/importziplib.php.
 
 from __future__ import annotations
 
-import contextlib
 import gzip
 import io
 import os
@@ -16,38 +15,31 @@ import zipfile
 from pathlib import Path
 
 from ovid_grader.course import feedback_page
-from ovid_grader.course.class_grades import NO_SUBMISSION, NOT_GRADED, UNDECIDED, Grade
+from ovid_grader.course.class_grades import NO_SUBMISSION, NOT_GRADED, UNDECIDED, UNMARKED, Grade
+from ovid_grader.course.transaction import Transaction
 from ovid_grader.intake.export_formats import PATTERNS
 from ovid_grader.intake.students import CANVAS, MOODLE, Student
-from ovid_grader.lab.cases import UsageError
 from ovid_master.system.text import printable
 
 FILE, PAGE = "feedback.zip", "feedback.html"
 
 
-def write(results: str, grades: list[Grade], system: str) -> bool:
+def write(results: str, grades: list[Grade], system: str, files: Transaction) -> bool:
     """Packs the pages of finished students from a results folder. Returns whether there were any."""
     pages = {
-        name: Path(results, feedback_page.path(grade))
+        name: Path(files.source(os.path.join(results, feedback_page.path(grade))))
         for grade in grades
-        if grade.status not in (NO_SUBMISSION, NOT_GRADED, UNDECIDED)
+        if grade.status not in (NO_SUBMISSION, NOT_GRADED, UNDECIDED, UNMARKED)
         if (name := _canvas_name(grade.entry.student) if system == CANVAS else _moodle_name(grade))
     }
-    path, unfinished = os.path.join(results, FILE), os.path.join(results, f".{FILE}")
-    try:
-        if not pages:
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(path)
-            return False
-        # The pages of a class may not fit in memory together.
-        with zipfile.ZipFile(unfinished, "w") as archive:
-            for name, page in pages.items():
-                _add(archive, name, _in_format_of(name, page.read_bytes()))
-        os.replace(unfinished, path)
-    except OSError as error:
-        with contextlib.suppress(OSError):
-            os.unlink(unfinished)
-        raise UsageError(f"cannot write {path}: {error.strerror}") from error
+    path = os.path.join(results, FILE)
+    if not pages:
+        files.remove(path)
+        return False
+    # The pages of a class may not fit in memory together.
+    with files.opened(path) as file, zipfile.ZipFile(file, "w") as archive:
+        for name, page in pages.items():
+            _add(archive, name, _in_format_of(name, page.read_bytes()))
     return True
 
 

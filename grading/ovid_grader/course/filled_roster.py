@@ -54,6 +54,7 @@ class Target:
     column: Column
     points: float  # the lab's total
     is_new: bool = False
+    reserved: float = 0.0  # the part of the maximum that is for marks, which `points` includes
 
     @property
     def suffix(self) -> str:
@@ -63,6 +64,9 @@ class Target:
     def describe(self) -> str:
         """Where the scores go, and how they are scaled."""
         place = f'the scores go into the {"new " * self.is_new}column "{printable(self.column.header)}"'
+        if self.column.maximum and self.reserved:
+            tests = score_text(self.column.maximum - self.reserved)
+            return f"{place}, with {tests} points for the tests and {score_text(self.reserved)} for the marks"
         if self.column.maximum:
             return (
                 f"{place}, scaled from {score_text(self.points)} to {score_text(self.column.maximum)} points"

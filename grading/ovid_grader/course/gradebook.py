@@ -16,6 +16,8 @@ from ovid_grader.report.reports import _cell
 BYTE_ORDER_MARK = "\ufeff"
 # Canvas needs these in this order, although only one of the ids needs a value.
 CANVAS_IDS = ("ID", "SIS User ID", "SIS Login ID", "Section")
+# What Moodle and Blackboard call the same ids.
+OTHER_HEADERS = {"ID": "Identifier", "SIS User ID": "Student ID", "SIS Login ID": "Username"}
 
 
 @dataclass(frozen=True)
@@ -69,7 +71,8 @@ def score_text(value: float | None) -> str:
 
 def _cells(row: Row, system: str, column: str, maximum: float) -> list[tuple[str, str]]:
     def ids(*names: str) -> list[tuple[str, str]]:
-        return [(name, row.student.ids.get(name, "")) for name in names]
+        own = row.student.ids
+        return [(name, own.get(name) or own.get(OTHER_HEADERS.get(name, ""), "")) for name in names]
 
     score = score_text(row.score)
     details = [

@@ -14,9 +14,11 @@ from datetime import datetime
 from pathlib import Path
 
 from ovid_grader.course.class_records import hash_file, hash_tree, hash_values
+from ovid_grader.course.transaction import Transaction
+from ovid_grader.intake import git_history
+from ovid_grader.intake.archives import Unusable
 from ovid_grader.intake.students import Attempt, Student
 from ovid_grader.lab.cases import UsageError
-from ovid_grader.report.report_files import write_whole
 
 FOLDER, FORMAT = "overrides", 1
 ARCHIVE_ENDINGS = ("", ".zip", ".tar.gz", ".tgz", ".tar")
@@ -76,16 +78,15 @@ class Overrides:
         self._new[key] = found
         return found
 
-    def save(self) -> None:
+    def save(self, files: Transaction) -> None:
         """Stores what the new overrides replace, and forgets the removed ones."""
-        try:
-            for key, replaced in self._new.items():
-                write_whole(str(self._note(key)), json.dumps({"format": FORMAT, **asdict(replaced)}).encode())
-            for note in self._folder().glob(".*.json"):
-                if self.path(note.stem[1:]) is None:
-                    note.unlink(missing_ok=True)
-        except OSError as error:
-            raise UsageError(f"cannot write to {self._folder()}: {error.strerror}") from error
+        if self.results is None:
+            return
+        for key, replaced in self._new.items():
+            files.write(str(self._note(key)), json.dumps({"format": FORMAT, **asdict(replaced)}).encode())
+        for note in self._folder().glob(".*.json"):
+            if self.path(note.stem[1:]) is None:
+                files.remove(str(note))
 
     def _folder(self) -> Path:
         assert self.results is not None
@@ -116,7 +117,8 @@ def hash_upload(attempt: Attempt | None) -> str:
     hashes = []
     for path in attempt.paths:
         # The export lacks a file that was too large to unpack.
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError, Unusable):
+            git_history.check_out(attempt)
             hashes.append(hash_file(path) if os.path.isfile(path) else hash_tree(path))
     return hash_values(*sorted(hashes))
 

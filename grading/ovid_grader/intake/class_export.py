@@ -58,6 +58,7 @@ class Export:
     roster: Roster | None = None  # the teacher's file, in which the scores are filled in
     has_commit_times: bool = False  # whether the submission times are commit dates, which students can set
     why_no_gradebook: str = ""  # with the remedy; empty if a gradebook may be written
+    has_repositories: bool = False  # whether every upload is a Git clone
 
 
 def read(
@@ -109,7 +110,11 @@ def read(
     # Classroom 50 records the committer date of the graded commit.
     has_commit_times = system == GITHUB and rows is not None and "datetime" in rows.entries[0].cells
     why_no_gradebook = NO_WORKSHEET if system == MOODLE and given is None else ""
-    return Export(system, students, unassigned, given, has_commit_times, why_no_gradebook)
+    # A student's own upload can contain a repository too, but its dates say nothing about the upload.
+    clones = {listing.paths[name] for name in listing.repositories} if os.path.isdir(path) else set()
+    uploads = {each for student in students for attempt in student.attempts for each in attempt.paths}
+    has_repositories = bool(uploads) and uploads <= clones
+    return Export(system, students, unassigned, given, has_commit_times, why_no_gradebook, has_repositories)
 
 
 def check_not_full(error: Exception, work: str) -> None:

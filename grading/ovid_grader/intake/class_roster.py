@@ -28,7 +28,7 @@ from ovid_grader.lab.cases import UsageError
 KEPT = {
     CANVAS: ("ID", "SIS User ID", "SIS Login ID", "Section"),
     MOODLE: ("Identifier", "Email address"),
-    BLACKBOARD: ("Username",),
+    BLACKBOARD: ("Username", "Student ID"),
 }
 CANVAS_TEST_STUDENT = ["student", "test"]
 # A roster's column `group` may also hold tutorial sections, whose members all hand in their own work.

@@ -17,6 +17,14 @@ NO_GROUP = re.compile(r"|na|nan|null|none|no(group|team)|tb[ad]|alone|solo|indiv
 
 
 @dataclass(frozen=True)
+class Commit:
+    """A commit of a student's repository."""
+
+    repository: str
+    name: str
+
+
+@dataclass(frozen=True)
 class Attempt:
     """What a student handed in at one time."""
 
@@ -30,6 +38,7 @@ class Attempt:
     problem: str | None = None  # why it cannot be graded, if reading the export already showed that
     warnings: list[str] = field(default_factory=list)  # only for the teacher, whereas students see the notes
     is_unmatched: bool = False  # whether the gradebook's import may not find the student
+    commit: Commit | None = None  # if so, `git_history.check_out` first has to write the only path
 
     def with_warning(self, warning: str) -> Attempt:
         """This attempt, as one that needs the teacher's attention."""
@@ -71,8 +80,14 @@ def key_of(identity: str, name: str | None = None) -> str:
     readable = slug(name or identity)
     if readable == identity and not RESERVED.fullmatch(readable):
         return readable
-    digest = hashlib.sha256(unicodedata.normalize("NFC", identity).encode("utf-8", "surrogateescape"))
-    return f"{readable}-{digest.hexdigest()[:6]}"
+    return f"{readable}-{digest(identity)}"
+
+
+def digest(identity: str) -> str:
+    """The end of a key, for a text that is no file name."""
+    return hashlib.sha256(
+        unicodedata.normalize("NFC", identity).encode("utf-8", "surrogateescape")
+    ).hexdigest()[:6]
 
 
 def slug(text: str) -> str:

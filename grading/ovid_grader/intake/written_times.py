@@ -28,6 +28,8 @@ CLOCK = re.compile(
     r"(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,]\d+)?)?(?:\s*(?P<half>[ap])\.?\s?m\b\.?)?",
     re.IGNORECASE,
 )
+# With dots, the day comes first, unless the year does.
+DOTTED = re.compile(r"(?<!\d)\d\d?\. ?\d\d?\. ?\d")
 ABBREVIATION_LETTERS_MIN = 3
 YEARS = range(1971, 2100)
 
@@ -42,6 +44,8 @@ def days_in(text: str) -> list[date]:
     elif not months and len(numbers) == 3:
         first, second, third = numbers
         readings = [(first, second, third), (third, second, first), (third, first, second)]
+        if DOTTED.search(text):
+            readings = [(third, second, first)]
     else:
         return []
     found = set()

@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 class Pool(ThreadPoolExecutor):
     def submit(self, function: Callable[..., T], /, *arguments: object, **keywords: object) -> Future[T]:
-        with _deferred_signals():
+        with deferred_signals():
             return super().submit(function, *arguments, **keywords)
 
     def results(self, function: Callable[[S], T], items: Iterable[S]) -> list[T]:
@@ -30,7 +30,7 @@ class Pool(ThreadPoolExecutor):
             futures.extend(self.submit(function, item) for item in items)
             return [result(future) for future in futures]
         finally:
-            with _deferred_signals():
+            with deferred_signals():
                 for future in futures:
                     future.cancel()
 
@@ -39,7 +39,7 @@ def done(futures: Collection[Future[T]], seconds: float) -> set[Future[T]]:
     """Those that are done, as soon as there is one or after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:
-        with _deferred_signals():
+        with deferred_signals():
             found = wait(futures, min(seconds, SLICE_SECONDS), FIRST_COMPLETED).done
         if found or time.monotonic() >= deadline:
             return found
@@ -68,7 +68,8 @@ def noted_signals() -> Iterator[list[int]]:
 
 
 @contextlib.contextmanager
-def _deferred_signals() -> Iterator[None]:
+def deferred_signals() -> Iterator[None]:
+    """Handles an ending signal only after the block."""
     with noted_signals() as signals:
         yield
     if signals:

@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 
+from ovid_grader.lab.cases import UsageError
 from ovid_master.system.text import printable
 
 TICK_SECONDS = 1.0
@@ -101,7 +102,14 @@ class Progress:
         """Lines that stay, on standard output, with the verdict `word` in them coloured."""
         with self._lock:
             self.wipe()
-            print(self.paint(printable(text, keep="\n"), word), flush=True)
+            try:
+                print(self.paint(printable(text, keep="\n"), word), flush=True)
+            except BrokenPipeError:
+                raise
+            except OSError as error:
+                # Python would try to write the same text again when it exits.
+                os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+                raise UsageError(f"cannot write to the standard output: {error.strerror}") from error
             self._spoke_at = time.monotonic()
 
     def note(self, text: str) -> None:

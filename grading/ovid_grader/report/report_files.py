@@ -120,16 +120,20 @@ def _check_writable(text: str, path: str) -> None:
 
 def write_whole(path: str, data: bytes, is_last: bool = True) -> None:
     """A file that is there whole, or as it was before; for others to read, and safe from a power cut, only at last."""
-    descriptor, trial = tempfile.mkstemp(dir=os.path.dirname(path) or ".", prefix=".ovid-")
+    descriptor, trial = new_file(os.path.dirname(path), 0o644 if is_last else 0o600)
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
             if is_last:
                 file.flush()
                 os.fsync(file.fileno())
-        if is_last:
-            os.chmod(trial, 0o644)
         os.replace(trial, path)
     except BaseException:
         os.unlink(trial)
         raise
+
+
+def new_file(folder: str, mode: int) -> tuple[int, str]:
+    """The descriptor and the path of a temporary file. Unlike `mkstemp`, it lets the umask reduce `mode`."""
+    path = os.path.join(folder, f".ovid-{os.urandom(8).hex()}")
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), path

@@ -28,6 +28,9 @@ for line in connection.makefile():
 
 
 class WithClass(InSandbox):
+    # Grading the lab's solution would add a third to the time of these tests.
+    without_proof = ("--accept-failures",)
+
     def setUp(self):
         super().setUp()
         self.export, self.out = self.folder / "export", self.folder / "results"
@@ -35,7 +38,7 @@ class WithClass(InSandbox):
 
     def words(self, *more, out=None):
         base = ["--lab", "chatroom", "--tests", self.tests, "--class", self.export]
-        return [*base, "--out", out or self.out, *more]
+        return [*base, *self.without_proof, "--out", out or self.out, *more]
 
     def run_class(self, *more, status=0, out=None):
         done = grade(*self.words(*more, out=out), env={**os.environ, "OVID_BIN": str(OVID)})
@@ -157,6 +160,18 @@ class Verdicts(WithClass):
         (self.tests / "slow.output").write_text("alive 0,1\n")
         self.submit("alice")
         self.assertIn("--no-relay", self.run_class("--relay", "off", status=2).stderr)
+
+
+class Proof(WithClass):
+    without_proof = ()
+
+    def test_a_typo_in_a_test_changes_no_score(self):
+        self.submit("alice")
+        self.run_class()
+        (self.tests / "alive.output").write_text("alive 1\n")
+        said = self.run_class(status=2).stderr
+        self.assertRegex(said, "(?s)own solution does not get full points.*expected: alive·1")
+        self.assertEqual(self.scores(), {"alice": "1"})
 
 
 class MessyExport(WithClass):

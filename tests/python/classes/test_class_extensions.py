@@ -82,10 +82,14 @@ class Extensions(WithFolder):
             with self.subTest(cells):
                 self.assertEqual(self.read(workbook(cells, properties)), [("Ada", expected)])
 
+    def test_with_dots_the_day_comes_first(self):
+        found = self.read("Ada;02.03.2027\nBob;2.3.27")
+        self.assertEqual([f"{time}"[:10] for _, time in found], ["2027-03-02"] * 2)
+
     def test_nothing_is_guessed(self):
         for data, cause in (
             ("Bob,3/25/2027\nAda,3/4/2027", ":2: 3/4/2027: .*ambiguous; write 2027-03-04 or 2027-04-03"),
-            ("4.3.2027 17:00;Ada", ":1: .*ambiguous"),
+            ("4/3/2027 17:00;Ada", ":1: .*ambiguous"),
             ("Ada,27-03-14", "ambiguous; write 2014-03-27 or 2027-03-14"),
             ("Ada,2027-03-14 00:00:00", "2027-03-14 for the whole day"),
             ("Ada,2027-03-14T00:00:00.000Z", "2027-03-14 for the whole day"),

@@ -114,7 +114,7 @@ class Regrades(WithSettings):
         text = path.read_text()
         for line, cause in (
             ("{", "ledger.jsonl:7: this entry is damaged"),
-            ('{"format": 2}', "later version"),
+            ('{"format": 3}', "later version"),
         ):
             path.write_text(text + line)
             self.assertIn(cause, self.refused())
@@ -241,7 +241,8 @@ class Release060(WithTerm):
                     words = [word for word in whole if word not in left_out]
                     self.assertRegex(self.refused(*words, *more), f"(?s){cause}")
         self.assertIn("s2 would go from 50 to 100", self.refused(*whole, "-k", "alive", "--student", "s4"))
-        self.assertIn("s5 would go from 80 to 100", self.refused(*whole, "--deadline=2027-04-01"))
+        later = ["2027-03-04T17:00" if word == RULES[1] else word for word in whole[:-3]]
+        self.assertIn("s5 would go from 80 to 100", self.refused(*later, "--real-time"))
         self.assertNotIn("changed scores", self.grade(*whole))
         self.assertEqual((self.ran, self.scores()), ([], stored))
         self.assertRegex(self.page("s2"), "(?s)History.*from 0 to 1 points.*points of the tests alone")

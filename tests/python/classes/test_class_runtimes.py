@@ -13,7 +13,7 @@ class Runtimes(InSandbox):
         write(tools, {"ruby": f"#!/bin/sh\necho ruby {version}.0\n"})
         words = ["--lab=chatroom", "--tests", self.tests, "--class", self.folder / "export", "--virtual-time"]
         variables = {**os.environ, "OVID_BIN": OVID, "PATH": f"{tools}:{os.environ['PATH']}"}
-        done = grade(*words, "--show", tools, "--out", out, *more, env=variables)
+        done = grade(*words, "--show", tools, "--out", out, "--accept-failures", *more, env=variables)
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
         return done.stdout + done.stderr
 

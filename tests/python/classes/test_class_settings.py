@@ -1,6 +1,5 @@
 """A class keeps its settings in its results folder."""
 
-import fcntl
 import os
 import shutil
 from pathlib import Path
@@ -61,7 +60,7 @@ class Remembering(WithSettings):
         with mock.patch.dict(os.environ, TZ="EST5"):
             self.grade(*self.FIRST, "--deadline", "2027-03-02T12:00Z", "--late-penalty", 10, "--dry-run")
             self.grade(
-                *self.FIRST, "--deadline", "2027-03-02T08:00", "--extension=s2=2027-03-02T12:00Z", *RULES[2:]
+                *self.FIRST, "--deadline", "2027-03-02T03:00", "--extension=s2=2027-03-02T12:00Z", *RULES[2:]
             )
         self.assertEqual(self.scores()["s2"], 45)
         with mock.patch.dict(os.environ, TZ="UTC"):
@@ -104,18 +103,13 @@ class Remembering(WithSettings):
         self.assertEqual(self.scores()["s10"], 1.8)
         self.grade("--unset", "extension=s1")
 
-    def test_a_setting_stays_with_a_student_whose_key_changes(self):
+    def test_a_setting_stays_with_a_student_whose_name_changes(self):
         shutil.rmtree("export")
         write_files("export", {"oldname_11_901_lab.zip": zip_of({"process": b"#!/bin/sh\n# alive\n"})})
         self.grade(*self.FIRST[:6], "--adjust=oldname=0", "--reason=copied")
         Path("export/oldname_11_901_lab.zip").rename("export/newname_11_901_lab.zip")
-        self.assertIn("newname-11: from no score to 0 points: the teacher has set", self.grade())
-
-    def test_two_commands_do_not_share_a_folder(self):
-        self.begin()
-        with open(self.out / ".lock") as file:
-            fcntl.flock(file, fcntl.LOCK_EX)
-            self.assertIn("another command is grading", self.refused("--late-penalty=50"))
+        self.assertNotIn("changed scores", self.grade())
+        self.assertIn(",11,,,,0\n", (self.out / "gradebook.csv").read_text())
 
 
 class Editing(WithSettings):

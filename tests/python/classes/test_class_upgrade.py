@@ -49,6 +49,7 @@ class WithOldResults(InSandbox):
             self.folder / "export",
             "--out",
             out or self.out,
+            "--accept-failures",  # Otherwise each regrade would wait for the solution too.
             *words,
         ]
         done = grade(DEFAULT_CLOCK, *words, env={**os.environ, "OVID_BIN": OVID})

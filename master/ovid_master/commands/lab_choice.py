@@ -6,14 +6,17 @@ import argparse
 import atexit
 import os
 import shutil
+import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
-from ovid_master.commands.options import usage
+from ovid_master.commands.options import PROCESS, usage
 from ovid_master.run import network
 from ovid_master.script import handout_file, labs
 from ovid_master.script.lab_file import LabFile, LabMistake
 from ovid_master.script.labs import Lab
+from ovid_master.system import own_program
 
 # This folder is itself a submission of the chat room.
 MASTER = Path(__file__).resolve().parents[2]
@@ -38,6 +41,18 @@ def find_lab(name: str) -> Lab | LabFile:
         return labs.find(name)
     except LabMistake as mistake:
         usage(str(mistake))
+
+
+def build_own_servers(options: argparse.Namespace, lab: Lab | LabFile) -> None:
+    """Builds ovid's own chat room if the script needs it and there is no program yet, as in a fresh checkout."""
+    if options.directory or options.process != PROCESS or isinstance(lab, LabFile):
+        return
+    if own_servers(options, lab) != MASTER or os.environ.get(own_program.VARIABLE) or own_program.find_any():
+        return
+    # Standard input has the script, and standard output is for the answers.
+    done = subprocess.run([MASTER / "build"], stdin=subprocess.DEVNULL, stdout=sys.stderr, check=False)
+    if done.returncode != 0:
+        usage("there are no servers to start, because master/build has failed")
 
 
 def own_servers(options: argparse.Namespace, lab: Lab | LabFile) -> Path:

@@ -19,7 +19,7 @@ from ovid_master.commands.execution import (
     heeded_signals,
     interrupt,
 )
-from ovid_master.commands.lab_choice import choose_lab, find_lab
+from ovid_master.commands.lab_choice import build_own_servers, choose_lab, find_lab
 from ovid_master.commands.options import STATUS_OK, STATUS_PROBLEM, parse_options, usage
 from ovid_master.commands.script_input import peek, read_whole, script_lines
 from ovid_master.commands.settings import (
@@ -57,6 +57,7 @@ def main(words: list[str]) -> int:
     whole = None if interactive else read_whole(options.script)
     if options.dry_run:
         return dry_run(options, lab, whole)
+    build_own_servers(options, lab)
     virtual = virtual_time_of(options, lab, interactive, whole)
     if virtual and whole is None:  # Virtual time cannot wait for the rest of a script.
         whole = sys.stdin.buffer.read()

@@ -22,6 +22,7 @@ from ovid_master.virtual_time.engine import Lent
 PROGRAM = called_as("master.py")
 STATUS_OK, STATUS_PROBLEM, STATUS_USAGE = 0, 1, 2
 AUTO = "auto"
+PROCESS = "./process"
 
 
 def parse_options(words: list[str]) -> argparse.Namespace:
@@ -46,7 +47,7 @@ def make_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--process",
-        default="./process",
+        default=PROCESS,
         metavar="CMD",
         help="start each server with CMD <id> <n> <port> (default: ./process)",
     )

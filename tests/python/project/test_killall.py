@@ -188,6 +188,30 @@ class Scripts(CheckoutTest):
         self.assertEqual(done.returncode, 1)
         self.assertIn("cargo was not found", done.stderr)
 
+    def test_the_master_builds_its_servers_at_its_first_use(self) -> None:
+        tools, script = self.directory / "tools", self.directory / "script"
+        tools.mkdir()
+        for name in ("dirname", "mkdir", "mv"):
+            (tools / name).symlink_to(shutil.which(name))
+        (tools / "python3").symlink_to(sys.executable)
+        (self.checkout / "target/release/ovid").rename(self.checkout / "program")
+        script.write_text(f"0 start 1 {free_ports(1)[0]}\n0 alive\n")
+
+        def master(*words: str) -> subprocess.CompletedProcess[str]:
+            return self.call(self.checkout / "master/master.py", str(script), *words, PATH=str(tools))
+
+        done = master()
+        self.assertEqual((done.returncode, done.stdout), (2, ""))
+        self.assertIn("cargo was not found", done.stderr)
+        for words in (["--dry-run"], ["--process", "/bin/false"], ["--directory", str(tools)]):
+            self.assertNotIn("cargo", master(*words).stderr)
+
+        (tools / "cargo").write_text("#!/bin/sh\necho compiling\nmv program target/lab/ovid\n")
+        (tools / "cargo").chmod(0o755)
+        for said in ("compiling\n", ""):
+            done = master()
+            self.assertEqual((done.returncode, done.stdout, done.stderr), (0, "alive 0\n", said))
+
     def test_build_has_nothing_to_do_for_a_finished_server(self) -> None:
         self.assertEqual(
             self.call(

@@ -423,7 +423,7 @@ def pattern(lines):
 
 
 class Beanstalkd(WithServer):
-    """The failure that the README and the manual show."""
+    """The failure that the manual shows."""
 
     page = "docs/build/debugging.md"
 
@@ -453,11 +453,6 @@ class Beanstalkd(WithServer):
             return shlex.split(f"{shown['replay']} --stop-at {shown['cause']['moment']} {rest}")[2:]
 
         self.assertRegex(shown["text"], pattern(report[1:]))
-        # The numbers of the files, the seed and the fault's moment depend on the build.
-        front_page = [re.sub(r"(binlog\.|--seed ).*", r"\1", it) for it in blocks_of("README.md")[0][1:]]
-        self.assertRegex(
-            shown["text"], pattern(it.replace("examples/systems/beanstalkd/", "") for it in front_page)
-        )
         self.assertRegex(self.ovid(*words(files), status=2), pattern(files[1:]))
         process, text, address = self.attach(*words(attach))
         typed = [f"target remote {address}", *(it[6:] for it in session if it.startswith("(gdb) ")), "detach"]

@@ -125,7 +125,9 @@ class Submission:
             self.view = concealment.plan(self.folder, self.hidden, variables, self.isolation.uid is not None)
         if self.may_use_ovid:
             self.ovid = ovid_program.show(self.isolation, self.work)
-            self.view.hidden = [path for path in self.view.hidden if path not in self.ovid.needed]
+            # Hiding a link to the program, such as one on the PATH, would hide the program itself.
+            needed = self.ovid.needed
+            self.view.hidden = [path for path in self.view.hidden if os.path.realpath(path) not in needed]
         self.stepper = ovid_program.runnable(self.isolation, self.work) if self.has_stepper else ""
         self.master = self._master_folder()
         self._copies: dict[str, str] = {}  # of the shown folders that the submission's identity cannot reach

@@ -27,22 +27,13 @@ from unittest import mock
 
 import packages  # noqa: F401
 import tiers
-from grading_support import PATIENCE_SECONDS, wait_for
+from grading_support import PATIENCE_SECONDS, copy_checkout, wait_for
 
 from ovid_master.system import groups, linux
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 OVID = Path(os.environ.get("OVID_BIN") or CHECKOUT / "target" / "debug" / "ovid")
 CHECKOUT_PAGES = ["README.md", "docs/grid.md"]
-COPIED = [
-    "killall.sh",
-    "master",
-    "grading",
-    "labs",
-    "examples/submissions",
-    "tests/chatroom",
-    "docs/lab/chatroom.md",
-]
 PAGES = [
     *CHECKOUT_PAGES,
     "docs/start/student.md",
@@ -79,15 +70,8 @@ class Reader:
         self.environment = {**kept, "HOME": str(home), "PATH": os.pathsep.join(path)}
 
     def enter_checkout(self):
-        self.folder = self.home / "ovid"
-        for name in COPIED:
-            source, copy = CHECKOUT / name, self.folder / name
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            if source.is_dir():
-                # Other tests write to these caches meanwhile.
-                shutil.copytree(source, copy, ignore=shutil.ignore_patterns("__pycache__"))
-            else:
-                shutil.copy(source, copy)
+        self.folder = copy_checkout(self.home / "ovid", "labs", "examples/submissions", "tests/chatroom")
+        shutil.copy(CHECKOUT / "killall.sh", self.folder)
         program = self.folder / "target/lab/ovid"
         program.parent.mkdir(parents=True)
         program.symlink_to(OVID.resolve())

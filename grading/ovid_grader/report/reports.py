@@ -223,7 +223,8 @@ def gradescope(summary: Summary) -> str:
         "stdout_visibility": "hidden",
         "tests": tests,
     }
-    if summary.all_correct:
+    # An entry would tell a student that the hidden tests have passed.
+    if summary.all_correct and not any(result.case.is_hidden for result in summary.results):
         # The fewest seconds lead, so whoever answers little or nothing must have none.
         seconds = round(sum(result.seconds for result in summary.results), 1)
         report["leaderboard"] = [{"name": "Time", "value": seconds, "order": "asc"}]

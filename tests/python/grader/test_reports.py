@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import dataclasses
 import io
 import json
 import os
@@ -72,6 +73,12 @@ class Shapes(unittest.TestCase):
         )
         for other in (some_wrong, failed):
             self.assertNotIn("leaderboard", json.loads(reports.gradescope(other)))
+
+    def test_gradescope_leaderboard_does_not_tell_of_hidden_tests(self) -> None:
+        right = summary()
+        hidden = dataclasses.replace(right.results[0].case, visibility="after_due_date")
+        right.results = [right.results[0], Result(hidden, CORRECT)]
+        self.assertNotIn("leaderboard", json.loads(reports.gradescope(right)))
 
     def test_classroom50(self) -> None:
         environment = {

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from itertools import takewhile
 
 from ovid_grader.judge.cause import LINES_SHOWN, Line, Place
 from ovid_grader.judge.experiments import quoted
@@ -54,13 +56,18 @@ class Trace:
         except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
             self._events = []  # A server can write to its trace.
 
-    def before(self, server: int, at: float, deed: str) -> Period | None:
-        """From the server's last input up to a deed."""
-        own = (each for each in reversed(self._events) if each["server"] == str(server) and each["at"] <= at)
-        last = next((each for each in own if each["event"] in INPUTS), None)
-        if last is None:
+    def answer(self, server: int, at: float, text: str) -> Record | None:
+        """The event of an answer. The master sends its next command in the same microsecond."""
+        own = [each for each in self._events if (each["server"], each["event"]) == (str(server), "answer")]
+        same = [each for each in own if each.get("text") == text] or own
+        return min(same, key=lambda each: abs(each["at"] - at), default=None)
+
+    def before(self, server: int, at: float, deed: str, event: Record | None = None) -> Period | None:
+        """From the server's last input up to a deed, which may have an event."""
+        inputs = self._inputs(server, at, event)
+        if not inputs:
             return None
-        return Period(server, last["at"], at, at, f"got {_message(last)} and {deed}")
+        return Period(server, inputs[-1]["at"], at, at, f"got {_message(inputs[-1])} and {deed}")
 
     def before_crash(self, since: float) -> Period | None:
         """The last work of the next server that crashes."""
@@ -77,7 +84,7 @@ class Trace:
         last = next((each for each in own if each["event"] in ("send", "answer")), None)
         gap = f"{(crash['at'] - last['at']) * 1000:.1f} ms before its crash" if last else ""
         return last and self.before(
-            int(last["server"]), last["at"], f"sent {quoted(str(last.get('text')))} {gap}"
+            int(last["server"]), last["at"], f"sent {quoted(str(last.get('text')))} {gap}", last
         )
 
     def around_hold(self, server: int, began: float) -> Period | None:
@@ -85,14 +92,12 @@ class Trace:
         before = self.before(server, began, "had a thread held")
         return before and replace(before, end=began + WORK_SECONDS)
 
-    def arrival(self, word: str, server: int, since: float, until: float) -> Period | None:
-        """The first input with a word from a moment on, or else the last one before."""
-        inputs = [
-            each
-            for each in self._events
-            if each["server"] == str(server) and each["event"] in INPUTS and each["at"] <= until
-            if word in str(each.get("text"))
-        ]
+    def arrival(
+        self, word: str, server: int, since: float, until: float, end: Record | None
+    ) -> Period | None:
+        """The first input with a word from a moment on, or else the last one before. `end` is the event at `until`."""
+        whole = re.compile(rf"(?<!\w){re.escape(word)}(?!\w)")
+        inputs = [each for each in self._inputs(server, until, end) if whole.search(str(each.get("text")))]
         if not inputs:
             return None
         event = next((each for each in inputs if each["at"] >= since), inputs[-1])
@@ -118,6 +123,15 @@ class Trace:
         # The code that reads messages is routine, but such a fault puts it to the test.
         work = _work_on(event, f"got {_message(event)}, which took {seconds * 1000:.0f} ms", until)
         return replace(work, shows_routine=True)
+
+    def _inputs(self, server: int, until: float, end: Record | None) -> list[Record]:
+        """Only the order of the trace tells which inputs of the same time have come before the event `end`."""
+        earlier = takewhile(lambda each: each is not end, self._events)
+        return [
+            it
+            for it in earlier
+            if it["server"] == str(server) and it["event"] in INPUTS and it["at"] <= until
+        ]
 
 
 class LineLog:

@@ -154,8 +154,11 @@ class Inquiry:
             violation = None if self.hides_expected else self.failed.violation
             words = re.findall("`([^`]+)`", violation.text if violation else "")
             words.sort(key=lambda word: word not in answer.text)
-            periods += [trace.arrival(word, answer.server, since or 0.0, answer.at) for word in words[:1]]
-            periods.append(trace.before(answer.server, answer.at, f"said {quoted(answer.text)}"))
+            end = trace.answer(answer.server, answer.at, answer.text)
+            periods += [
+                trace.arrival(word, answer.server, since or 0.0, answer.at, end) for word in words[:1]
+            ]
+            periods.append(trace.before(answer.server, answer.at, f"said {quoted(answer.text)}", end))
         return list({(each.server, each.begin): each for each in periods if each}.values())
 
     def _hold(self) -> Record:

@@ -14,7 +14,9 @@ from systems import OVID
 from ovid_grader.judge import sources
 from ovid_grader.judge.cause import Cause
 from ovid_grader.judge.experiments import Experiments, Outcome
+from ovid_grader.judge.line_logs import Trace
 from ovid_grader.judge.shrink import Shrinker
+from ovid_grader.judge.traces import MASTER_TRACE
 from ovid_grader.lab import patches
 from ovid_master.script import labs
 
@@ -185,3 +187,18 @@ class Grades(InSandbox):
         self.assertEqual([(out / name).read_text() for name in ("gradebook.csv", "settings.txt")], before)
         records = "".join(path.read_text() for path in out.glob("records/**/*.json"))
         self.assertEqual(records.count("Cause: "), 1)
+
+
+class Answers(WithFolder):
+    def test_an_answer_does_not_belong_to_the_next_command_of_the_same_time(self):
+        events = [(1, "command", "get"), (2, "answer", "messages b"), (2, "command", "alive")]
+        lines = (
+            json.dumps({"at_ns": at * 10**9, "server": "3", "event": kind, "text": text}) + "\n"
+            for at, kind, text in events
+        )
+        (self.folder / MASTER_TRACE).write_text("".join(lines))
+        trace = Trace(str(self.folder))
+        end = trace.answer(3, 2.0, "messages b")
+        period = trace.before(3, 2.0, "said `messages b`", end)
+        self.assertEqual((period.begin, period.action), (1.0, "got `get` and said `messages b`"))
+        self.assertEqual([trace.arrival(word, 3, 0.0, 2.0, end) for word in ("alive", "e")], [None, None])

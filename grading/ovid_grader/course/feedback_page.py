@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import shlex
 from collections.abc import Callable
 
@@ -24,7 +25,7 @@ from ovid_grader.judge.checks import NOT_RUN, WRONG
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.lab_model import is_generated
 from ovid_grader.lab.suite_listing import OVERALL
-from ovid_grader.report.html_page import Html, join, page, table, tag
+from ovid_grader.report.html_page import FRAME, Html, join, page, table, tag
 from ovid_grader.report.reports import clean, number
 
 FOLDER = "feedback"
@@ -39,12 +40,12 @@ for (const details of document.querySelectorAll("[data-trace]")) {
     const stream = new Blob([bytes]).stream().pipeThrough(new DecompressionStream("gzip"));
     const frame = document.createElement("iframe");
     frame.title = "Trace";
-    frame.setAttribute("sandbox", "allow-scripts");
+    for (const [name, value] of Object.entries(FRAME)) frame.setAttribute(name, value);
     frame.srcdoc = await new Response(stream).text();
     details.append(frame);
   }, { once: true });
 }
-"""
+""".replace("FRAME", json.dumps(FRAME))
 # The cause of NOT_GRADED may name a hidden test, so the page does not give it.
 STATES = {
     NO_SUBMISSION: "No submission was received.",

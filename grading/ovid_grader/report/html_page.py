@@ -9,6 +9,8 @@ from ovid_master.system.text import printable
 
 # Inline scripts and styles are allowed because an embedded trace page inherits this policy. Nothing can be loaded.
 POLICY = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:"
+# The frame of a trace page cannot reach the page around it. Its help closes by a form, and it copies commands.
+FRAME = {"sandbox": "allow-scripts allow-forms", "allow": "clipboard-write *"}
 STYLE = """
 :root { color-scheme: light dark; --text: #1c2330; --soft: #5a6575; --back: #fff; --panel: #f3f5f8; --line: #d8dde5;
   --accent: #2458d3; --good: #17753a; --bad: #bd2730; }

@@ -180,7 +180,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 def _document() -> str:
     style, script = ((ASSETS / name).read_text("utf-8") for name in ("page.css", "page.js"))
-    frame = tag("iframe", id="diagram", title="The run", sandbox="allow-scripts", hidden="")
+    frame = tag("iframe", id="diagram", title="The run", hidden="", **html_page.FRAME)
     body = [
         tag("style", html_page.Html(style)),
         tag("header", tag("h1", "ovid grade --watch", id="lab"), tag("pre", id="status", role="status")),

@@ -18,8 +18,21 @@ from grading_support import GRADER, PATIENCE_SECONDS, SERVE, running, wait_for, 
 from systems import OVID
 
 from grader.test_student_runs import FORGETFUL, WithHandout
+from ovid_grader.report import watch_page
 
 TOTALS = r"^\d+ of \d+ correct"
+# Only a new frame has no history of its own.
+THERE_AND_BACK = """
+document.body.dataset.seen ??= [
+  () => document.querySelector("[value=b]").click(),
+  () => dispatchEvent(new PopStateEvent("popstate")),
+].map((step) => {
+  const before = document.querySelector("iframe");
+  step();
+  const frame = document.querySelector("iframe");
+  return `${document.getElementById("text").textContent} ${frame.getAttribute("src")} ${frame !== before}`;
+}).join(", ");
+"""
 
 
 class Watch(WithHandout):
@@ -138,15 +151,27 @@ class Watch(WithHandout):
         self.start()
         self.read()
         self.assertTrue(wait_for(lambda: self.state()["ending"]))
-        flags = ["--headless", "--no-sandbox", "--disable-gpu", f"--user-data-dir={self.folder / 'profile'}"]
-        flags += ["--disable-background-networking", "--no-proxy-server", "--dump-dom"]
         for address in (self.address, (self.mine / "ovid-runs/watch.html").as_uri()):
-            page = subprocess.check_output(
-                [BROWSER, *flags, address], stderr=subprocess.DEVNULL, text=True, timeout=PATIENCE_SECONDS
-            )
+            page = self.dump(address)
             self.assertRegex(page, r'aria-current="true">✗ 2-log/short<')
             self.assertRegex(page, r'(?s)<pre id="text">2-log/short wrong.*messages·&lt;img&gt;')
             self.assertRegex(page, r'<iframe[^>]* src="[^"]*/2-log/short/page.html"')
+
+    @unittest.skipUnless(BROWSER, "Chromium is not installed")
+    def test_back_returns_to_the_text_and_the_diagram_of_one_test(self):
+        watch_page.WatchPage(str(self.folder)).close()
+        tests = [{"name": name, "verdict": "wrong", "text": name, "page": f"{name}.html"} for name in "ab"]
+        (self.folder / "watch.js").write_text(f"show({json.dumps({'tests': tests})});{THERE_AND_BACK}")
+        page = self.dump((self.folder / "watch.html").as_uri())
+        self.assertIn('data-seen="b b.html true, a a.html true"', page)
+        self.assertRegex(page, r'<iframe[^>]* sandbox="allow-scripts allow-forms" allow="clipboard-write \*"')
+
+    def dump(self, address):
+        flags = ["--headless", "--no-sandbox", "--disable-gpu", f"--user-data-dir={self.folder / 'profile'}"]
+        flags += ["--disable-background-networking", "--no-proxy-server", "--dump-dom"]
+        return subprocess.check_output(
+            [BROWSER, *flags, address], stderr=subprocess.DEVNULL, text=True, timeout=PATIENCE_SECONDS
+        )
 
     def test_options_that_do_not_fit_are_refused(self):
         for word in ("--pack", "--list", "--failed", "--report=tap=-", "--stop-at=end", "--runs=none"):

@@ -3,9 +3,8 @@
 
 const POLL_MS = 150;
 const MARKS = { correct: ["✓", "good"], wrong: ["✗", "bad"], "not run": ["–", "soft"], "": ["·", "soft"] };
-const [lab, statusLine, list, text, diagram] = ["lab", "status", "tests", "text", "diagram"].map((id) =>
-  document.getElementById(id),
-);
+const [lab, statusLine, list, text] = ["lab", "status", "tests", "text"].map((id) => document.getElementById(id));
+let diagram = document.getElementById("diagram");
 let state = null;
 let drawn = "";
 // The test that the reader has selected in this round.
@@ -18,6 +17,11 @@ window.show = (next) => {
   drawn = JSON.stringify(next);
   draw();
 };
+
+window.addEventListener("popstate", (event) => {
+  chosen = event.state;
+  if (state) draw();
+});
 
 function draw() {
   const ended = state.tests.filter((test) => test.verdict);
@@ -39,7 +43,15 @@ function draw() {
   text.hidden = !shown;
   text.textContent = shown?.text ?? "";
   diagram.hidden = !shown?.page;
-  if (shown?.page && diagram.getAttribute("src") !== shown.page) diagram.src = shown.page;
+  if (shown?.page && diagram.getAttribute("src") !== shown.page) load(shown.page);
+}
+
+// A frame that changes its address gets an entry in the history, and Back would then change only the diagram.
+function load(page) {
+  const frame = diagram.cloneNode();
+  frame.src = page;
+  diagram.replaceWith(frame);
+  diagram = frame;
 }
 
 function drawList(shown) {
@@ -52,6 +64,7 @@ function drawList(shown) {
       button.disabled = !test.verdict;
       button.setAttribute("aria-current", String(test === shown));
       button.addEventListener("click", () => {
+        if (test !== shown) window.history.pushState(test.name, "");
         chosen = test.name;
         draw();
       });

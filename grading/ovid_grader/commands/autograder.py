@@ -10,10 +10,9 @@ import os
 import re
 import shlex
 import zipfile
-from collections.abc import Sequence
 
 from ovid_grader import sources
-from ovid_grader.commands import handout_contents, starters
+from ovid_grader.commands import course_runtime, handout_contents, starters
 from ovid_grader.commands import options as command_line
 from ovid_grader.intake import toolchains
 from ovid_grader.judge import duration
@@ -100,7 +99,14 @@ if ! find_python; then
     echo "Choose a newer one, Ubuntu 22.04 or later, in the assignment's autograder settings." >&2
     exit 1
 fi
-program=$(cd "${0%setup.sh}." && pwd)/ovid
+source=$(cd "${0%setup.sh}." && pwd)
+# use LANGUAGE VERSION WHEEL...: makes this version the one that submissions get, or fails.
+use() {
+    PYTHONPATH=$source/grading:$source/master "$python" -B -m ovid_grader.commands.runtime_install \\
+        "${AUTOGRADER_PREFIX:-/usr/local}" "$@"
+    hash -r
+}
+program=$source/ovid
 if [ -e "$program" ] && ! { chmod +x "$program" && "$program" host --help >/dev/null; }; then
     echo "setup.sh: the zip's ovid does not run in this image. Choose a newer image in the assignment's autograder" >&2
     echo "settings, or create the zip with an ovid from a wheel, which runs on old systems too." >&2
@@ -177,8 +183,13 @@ def create(
         needs["pytest"] = toolchains.PYTEST
     if isinstance(lab, SystemLab) and any("gradescope_utils" in file.text for file in replaced.values()):
         needs["gradescope-utils"] = toolchains.GRADESCOPE_UTILS
-    write(options.autograder_zip, tests, words, lab.folder, replaced, program, lab.part, [*needs.values()])
-    installed = f"The zip's setup.sh installs {', '.join(needs)}; --languages selects others."
+    # These runners must be those of the course's Python.
+    runtimes = ["python", *languages] if needs.keys() - languages else languages
+    versions = {name: version for name in runtimes if (version := course_runtime.version(name))}
+    setup = _setup(needs, versions)
+    write(options.autograder_zip, tests, words, lab.folder, replaced, program, lab.part, setup)
+    names = (f"{name} {versions.get(name, '')}".strip() for name in dict.fromkeys([*needs, *versions]))
+    installed = f"The zip's setup.sh installs {', '.join(names)}; --languages selects others."
     warnings = (
         []
         if program
@@ -188,10 +199,32 @@ def create(
         f'warning: the zip lacks {path} (--show). Move it into the lab, and list it under "files" in lab.json.'
         for path in options.show
     ]
+    warnings += [
+        f"warning: this machine has no {course_runtime.RUNTIMES[name].title}, so the zip takes the image's version, "
+        "which may be old. Install the course's, and create the zip again."
+        for name in languages
+        if name in course_runtime.RUNTIMES and name not in versions
+    ]
     if program and not options.real_time:
         # The estimate counts waits, which then matter only if tests fall back to real time.
         return [installed, _set_timeout(stored.run_limit), *warnings]
     return [installed, *advice(seconds, needed([LAB_PACE]), stored.run_limit), *warnings]
+
+
+def _setup(needs: dict[str, toolchains.Toolchain], versions: dict[str, str]) -> str:
+    """The script setup.sh. `versions` are those of this machine, by language."""
+    lines = []
+    for language, version in versions.items():
+        wheels = ["pytest"] if language == "python" and "pytest" in needs else []
+        lines.append(shlex.join(["use", language, version, *wheels]))
+    lines += [shlex.join(["need", " ".join(each.programs), *each.packages]) for each in needs.values()]
+    # Newer images refuse to install for the system's Python without the variable.
+    lines += [
+        f"PIP_BREAK_SYSTEM_PACKAGES=1 python3 -m pip install {name}"
+        for each in needs.values()
+        for name in each.wheels
+    ]
+    return SETUP + "".join(f"{line}\n" for line in lines)
 
 
 def _files_of(lab: GradedLab) -> Files:
@@ -281,7 +314,7 @@ def write(
     replaced: Files | None = None,
     program: bytes | None = None,
     part: str = "",
-    needs: Sequence[toolchains.Toolchain] = (),
+    setup: str = SETUP,
 ) -> None:
     """Write the zip; `options` are given to every call of the grader there. `lab` is the folder of a lab.
 
@@ -308,15 +341,6 @@ def write(
     for file in glob.glob(os.path.join(glob.escape(home), lab_model.FILES)):
         entries[f"{place}/{os.path.basename(file)}"] = (_read(file), 0o644)
     folder_of_tests = "tests" if lab is None else "lab/tests"
-    setup = SETUP + "".join(
-        f"{shlex.join(['need', ' '.join(each.programs), *each.packages])}\n" for each in needs
-    )
-    # Newer images refuse to install for the system's Python without the variable.
-    setup += "".join(
-        f"PIP_BREAK_SYSTEM_PACKAGES=1 python3 -m pip install {name}\n"
-        for each in needs
-        for name in each.wheels
-    )
     entries["setup.sh"] = (setup.encode(), 0o755)
     run = (
         RUN.replace("PRIVATE", private)

@@ -11,6 +11,7 @@ import tempfile
 import unittest
 import zipfile
 from pathlib import Path
+from unittest import mock
 
 from grading_support import with_small_program
 
@@ -47,7 +48,21 @@ class Autograder(unittest.TestCase):
         }.items():
             (programs / name).write_text(f"#!/bin/sh\n{text}\n")
             (programs / name).chmod(0o755)
-        return {"PATH": str(programs), "AUTOGRADER_ROOT": str(self.folder)}
+        own = {"AUTOGRADER_ROOT": str(self.folder), "AUTOGRADER_PREFIX": str(self.folder / "local")}
+        return {"PATH": f"{self.folder}/local/bin:{programs}", **own}
+
+    def pretend(self, programs: dict[str, str]) -> None:
+        for name, text in programs.items():
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_text(f"#!/bin/sh\n{text}\n")
+            (self.folder / name).chmod(0o755)
+
+    def pretend_course(self, programs: dict[str, str]) -> None:
+        """The teacher's machine has these programs."""
+        self.pretend({f"course/{name}": text for name, text in programs.items()})
+        patch = mock.patch.dict(os.environ, PATH=f"{self.folder}/course:{os.environ['PATH']}")
+        patch.start()
+        self.addCleanup(patch.stop)
 
     def run_script(
         self, name: str, environment: dict[str, str], languages: str = "python"
@@ -125,12 +140,15 @@ class Autograder(unittest.TestCase):
         self.assertIn("Ubuntu 22.04", done.stderr)
 
     def test_set_up_installs_a_newer_python_beside_the_old_one(self) -> None:
-        done = self.run_script("setup.sh", self.pretend_old_python("python3.9"))
+        environment = self.pretend_old_python("python3.9")
+        self.pretend({"programs/node": "", "programs/npm": ""})
+        done = self.run_script("setup.sh", environment, "javascript")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertTrue((self.folder / "programs" / "python3.9").is_symlink())
 
     def test_set_up_installs_the_languages_of_the_starters(self) -> None:
         environment, programs = self.pretend_old_python("python3.9"), self.folder / "programs"
+        self.pretend_course(dict.fromkeys(("python3", "go", "java", "rustc"), "exit 1"))
         for name in ("python3.9", "rustc", "cargo", "cc"):
             (programs / name).symlink_to(sys.executable)
         (programs / "apt-get").write_text(
@@ -140,6 +158,34 @@ class Autograder(unittest.TestCase):
         self.assertEqual((done.returncode, done.stdout.split()), (1, ["golang-go", "default-jdk-headless"]))
         self.assertIn("cannot install javac", done.stderr)
         self.assertEqual(self.run_script("setup.sh", environment, "Go, rust").returncode, 0)
+
+    def test_set_up_installs_the_courses_version_or_fails(self) -> None:
+        environment, programs = self.pretend_old_python("python3.9"), self.folder / "programs"
+        java, go = "echo 'openjdk version \"{}.0.1\"' >&2", "echo go version go{} linux/amd64"
+        course = {"java": java.format(94), "go": go.format("1.92.3"), "rustc": "echo rustc 1.290.1"}
+        self.pretend_course(course)
+        self.pretend({"programs/java": java.format(11), "programs/go": go.format("1.18")})
+        self.pretend({"programs/javac": "", "programs/cc": "", "programs/apt-get": "exit 100"})
+        self.pretend({"programs/curl": "exit 22"})
+        for name in ("tar", "gzip", "cp"):
+            (programs / name).symlink_to(shutil.which(name))
+        (programs / "python3.9").symlink_to(sys.executable)
+        done = self.run_script("setup.sh", environment, "java")
+        self.assertEqual(done.returncode, 1, done.stderr)
+        self.assertIn("the course uses Java 94, but this image has 11", done.stderr)
+
+        self.pretend({"rustc/top/install.sh": 'mkdir -p "${1#*=}" && cp -r "${0%/*}/bin" "${1#*=}"'})
+        for name, other in {"java": "javac", "go": "gofmt", "rustc": "cargo"}.items():
+            self.pretend({f"{name}/top/bin/{name}": course[name], f"{name}/top/bin/{other}": ""})
+            shutil.make_archive(str(self.folder / name), "gztar", self.folder / name, "top")
+        releases = json.dumps([{"version": name} for name in ("go1.921.0", "go1.92.7", "go1.92.6")])
+        archives = {"go1.92.7.": "go", "/94/": "java", "rust-1.290.0-": "rustc"}
+        answers = "".join(f"*{it}*) cat {self.folder}/{name}.tar.gz ;; " for it, name in archives.items())
+        self.pretend({"programs/curl": f"case \"$*\" in *json*) echo '{releases}' ;; {answers} esac"})
+        done = self.run_script("setup.sh", environment, "java,go,rust")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        homes = sorted(path.name for path in (self.folder / "local/lib").iterdir())
+        self.assertEqual(homes, ["go-1.92", "java-94", "rust-1.290"])
 
     def test_a_run_with_an_old_python_says_whose_fault_it_is(self) -> None:
         done = self.run_script("run_autograder", self.pretend_old_python("nothing"))

@@ -169,7 +169,7 @@ class MaelstromTester(Tester):
         arguments = "--syscall-log " * logs_calls + self._arguments(case, number)
         # The n-th run of a test is that of all others with its arguments, unless each has a trace of its own.
         finished = self._finished((traces_to, arguments, number), arguments, traces_to, visit)
-        attempt = judge(finished, case.below, self.settings.limits, is_generated(case))
+        attempt = judge(finished, case.below, self.settings.limits, is_generated(case), case.seed is not None)
         attempt.add_reports(finished.outcome.sanitizers, self.settings.sanitizers_count)
         attempt.traces, attempt.case = traces_to, None if case.seed is None else case
         if case.seed is None:
@@ -216,13 +216,18 @@ def with_seed(arguments: str, number: int) -> str:
 
 
 def judge(
-    finished: Finished, below: dict[str, float | None], limits: Limits, is_search: bool = False
+    finished: Finished,
+    below: dict[str, float | None],
+    limits: Limits,
+    is_search: bool = False,
+    is_virtual: bool = False,
 ) -> Attempt:
     """What a run says about a test that wants some figures to stay below some numbers."""
     outcome = finished.outcome
     cause = verdict.stopped(outcome, limits)
-    if cause is None and outcome.status is not None and outcome.status < 0:
-        text = f"ovid was killed by signal {-outcome.status}: a node killed a process that it did not start"
+    status = outcome.status or 0
+    if cause is None and status < 0 and not verdict.has_crashed(outcome, is_virtual):
+        text = f"ovid was killed by signal {-status}: a node killed a process that it did not start"
         cause = Finding(KILLED, text, Blame.SUBMISSION)
     attempt = Attempt(False, finished.seconds, [], cause, interrupted=outcome.interrupted)
     if cause is not None:

@@ -28,6 +28,7 @@ from ovid_grader.judge.findings import (
     BREAKPOINT,
     BROKEN_PROMISE,
     FAULT_MODEL,
+    INTERNAL,
     SANITIZER,
     SLOWED,
     STOPPED,
@@ -61,6 +62,15 @@ MASTER_SECONDS = 10.0  # to stop its servers when the time is over
 REAL_TIME_FACTOR = 3
 # Kinds of problems that rule out a pass whatever the output is.
 CUT_SHORT = {report.SURVIVED, report.FLOOD, report.UNSUPPORTED, *verdict.MACHINE_FAULTS}
+# Those that the servers have caused.
+OF_SERVERS = {
+    report.NO_START,
+    report.DIED,
+    report.CLOSED,
+    report.NO_ANSWER,
+    report.BAD_ANSWER,
+    report.SURVIVED,
+}
 
 
 class ScriptTester(Tester):
@@ -274,7 +284,7 @@ class ScriptTester(Tester):
         arguments += ["--isolate", self.submission.isolation.level(bool(relay), labs.find(lab).separate)]
         real_seconds = limits.seconds
         if case.seed is not None:
-            arguments += ["--virtual-time", f"--seed={case.seed}"]
+            arguments += ["--virtual-time", f"--seed={case.seed}", *self.submission.costs_flag()]
             arguments += power_loss.OPTIONS[case.loss] * settings.has_power_loss
             # A short limit for one run is in virtual seconds, and must not depend on the machine's speed.
             real_seconds = REAL_TIME_FACTOR * settings.limits.seconds
@@ -343,8 +353,12 @@ class ScriptTester(Tester):
     ) -> Attempt:
         """The verdict on one run: by its output, by the lab's promises, and by what the master has seen."""
         outcome, came = finished.outcome, finished.stdout.decode("utf-8", "surrogateescape")
+        is_virtual = case.seed is not None
         is_killed_at_end = verdict.was_killed_at_the_end(outcome, record, case.script)
-        cause = None if is_killed_at_end else verdict.cause(outcome, record, limits)
+        is_killed_at_end &= not verdict.has_crashed(outcome, is_virtual)
+        cause = None if is_killed_at_end else verdict.cause(outcome, record, limits, is_virtual)
+        if cause is not None and cause.kind == INTERNAL:
+            came = came.removesuffix(f"{report.ERROR_MESSAGE}\n")
         if cause is not None and cause.kind == report.FLOOD:
             return self._flooded(cause, finished, record, came)
         violation = model.check(History.from_record(record.events)) if model else None
@@ -354,6 +368,12 @@ class ScriptTester(Tester):
         is_excused = model and failures.is_rightly_unanswered(self.lab.for_master, case, record.events)
         if is_excused:
             problems -= {report.NO_ANSWER}
+        if cause is not None and cause.kind == INTERNAL:
+            is_wrong = verdict.is_wrong_so_far(case.expected, came, record, difference)
+            if not (is_wrong or problems & OF_SERVERS or (violation and not violation.is_timing)):
+                return Attempt(False, finished.seconds, [cause, *_last_words(finished)], cause, came)
+            # Otherwise a submission could escape its failure by provoking the error.
+            cause = replace(cause, blame=Blame.NOBODY)
         correct = not (cause or difference or violation or problems)
         findings = [each for each in (cause, difference, violation and self._broken(violation)) if each]
         if not correct:
@@ -363,8 +383,7 @@ class ScriptTester(Tester):
             findings += [*verdict.logs(outcome), *notes(*self.submission.remarks)]
         if not correct and not record.commands:
             # The master failed before it wrote its record.
-            said = finished.stderr.decode("utf-8", "replace").strip().splitlines()[-8:]
-            findings += notes(*(f"master.py said: {printable(line)}" for line in said))
+            findings += _last_words(finished)
         if correct and is_excused:
             findings += notes("the last line got no answer, and the lab's model does not demand one")
         if is_killed_at_end:
@@ -406,6 +425,11 @@ class ScriptTester(Tester):
         lines = [f'broken promise "{violation.promise}"'] if is_brief else lab_model.explain(violation)
         line = max((event.line for event in violation.evidence), default=None)
         return Finding(BROKEN_PROMISE, "\n".join(lines), Blame.SUBMISSION, line, promise=violation.promise)
+
+
+def _last_words(finished: Finished) -> list[Finding]:
+    said = finished.stderr.decode("utf-8", "replace").strip().splitlines()[-8:]
+    return notes(*(f"master.py said: {printable(line)}" for line in said))
 
 
 def _answer_bytes(lab: ScriptLab, limits: Limits) -> int:

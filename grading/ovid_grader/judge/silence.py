@@ -11,6 +11,7 @@ import threading
 from dataclasses import dataclass, field
 
 from ovid_grader.judge.verdict import Record
+from ovid_master.trace import report
 
 RUNS_MIN = 2
 # With fewer tests left the trial takes longer than they do.
@@ -37,7 +38,7 @@ TRIALS = {
 
 
 # How lines begin that the master prints by itself, whatever the servers do.
-MASTER_WORDS = ("Invalid ", "Timeout!", "Master or testcase error!")
+MASTER_WORDS = ("Invalid ", "Timeout!", report.ERROR_MESSAGE)
 
 
 def wants_answer(expected: str) -> bool:

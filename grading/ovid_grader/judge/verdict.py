@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import signal
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
 from ovid_grader.judge.findings import (
+    INTERNAL,
     INTERRUPTED,
     KILLED,
     LIMIT,
@@ -36,6 +38,9 @@ BLAMELESS = {report.BAD_COMMAND, report.INTERNAL, *report.WARNINGS}
 # The answers that are lists.
 LISTS = ("messages", "alive")
 VISIBLE = {" ": "·", "\t": "→", "\r": "␍", "\n": "␤", "\u00a0": "⍽", "\u200b": "⍽", "\ufeff": "⍽"}
+CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
+# The master adds the number of a signal that it has handled.
+SIGNAL_STATUS = 128
 INTERRUPTION = Finding(INTERRUPTED, "the run was interrupted", Blame.ENVIRONMENT)
 
 
@@ -175,12 +180,19 @@ def stopped(outcome: Outcome, limits: Limits) -> Finding | None:
     return None
 
 
-def cause(outcome: Outcome, record: Record, limits: Limits) -> Finding | None:
+def has_crashed(outcome: Outcome, is_virtual: bool) -> bool:
+    """Whether a fault in ovid's own code has ended it. In real time, a submission can send the same signals."""
+    return is_virtual and outcome.status is not None and -outcome.status in CRASH_SIGNALS
+
+
+def cause(outcome: Outcome, record: Record, limits: Limits, is_virtual: bool = False) -> Finding | None:
     """Why a test ended other than by the end of its script; None when it did end so."""
     if found := stopped(outcome, limits):
         return found
     if floods := [problem for problem in record.problems if problem.get("receiver") == report.MASTER]:
         return problems(Record(problems=floods))[0]
+    if error := _error_of_master(outcome, record, is_virtual):
+        return Finding(INTERNAL, printable(f"master.py failed: {error}"), Blame.ENVIRONMENT)
     if outcome.status is None:
         text = "master.py exited unexpectedly in the middle of the test"
     elif outcome.status < 0:
@@ -193,6 +205,27 @@ def cause(outcome: Outcome, record: Record, limits: Limits) -> Finding | None:
     else:
         return None
     return Finding(KILLED, text, Blame.SUBMISSION)
+
+
+def _error_of_master(outcome: Outcome, record: Record, is_virtual: bool) -> str | None:
+    """A usage error or a crash. A signal is the submission's doing, once the master has run any of its code."""
+    status = outcome.status
+    if errors := [problem for problem in record.problems if problem.get("kind") == report.INTERNAL]:
+        return str(errors[0].get("text"))
+    if record.ended and status in (0, 1):
+        return None
+    is_signal = status is None or status < 0 or status > SIGNAL_STATUS
+    if is_signal and record.commands and not has_crashed(outcome, is_virtual):
+        return None
+    return f"it got signal {-status}" if status and status < 0 else f"it exited with status {status}"
+
+
+def is_wrong_so_far(expected: str, came: str, record: Record, difference: Finding | None) -> bool:
+    """Whether the output of a run that an error has ended has a wrong answer, and does not only lack some."""
+    if difference is None or difference.line is None:
+        return False
+    is_whole = len(came.strip().splitlines()) >= len(expected.strip().splitlines())
+    return is_whole or any(command.get("line", 0) > difference.line for command in record.commands)
 
 
 def was_killed_at_the_end(outcome: Outcome, record: Record, script: str) -> bool:

@@ -85,7 +85,7 @@ def guarded(run: BaseRun, body: Callable[[], None]) -> int:
     except (Interrupted, OutputLost):
         raise
     except Exception as error:  # Whatever it is, the servers must be ended and the record closed.
-        out.message("Master or testcase error!")
+        out.message(report.ERROR_MESSAGE)
         out.problem(report.INTERNAL, f"{type(error).__name__}: {error}")
         traceback.print_exc()
     return STATUS_PROBLEM if out.problem_count else STATUS_OK

@@ -38,6 +38,8 @@ BREAKPOINT, AGENT = "breakpoint", "agent"
 # The events about the servers' threads.
 POWER_LOSS = "power_loss"
 LAST_HOLD, DEADLOCK, UNPREEMPTED = "last_hold", "deadlock", "unpreempted"
+# The last line of the output after an error of the master's own.
+ERROR_MESSAGE = "Master or testcase error!"
 
 
 class OutputLost(Exception):

@@ -79,7 +79,9 @@ def find(lab: SystemLab, options: argparse.Namespace, progress: Progress) -> Lis
         )
     # The solution's trouble is the teacher's to fix. Otherwise the latest code was the most complete.
     origin = SOLUTION if SOLUTION in search.troubles else next(reversed(search.troubles), None)
-    if origin is not None and (listing is None or (origin == SOLUTION and listing.origin != SOLUTION)):
+    is_needed = lab.settings.get("tests") is None or lab.may_give_weights()
+    is_lacking = listing is None or (origin == SOLUTION and listing.origin != SOLUTION)
+    if origin is not None and is_needed and is_lacking:
         lines = "\n    ".join(map(printable, search.troubles[origin].splitlines()[-LINES_MAX:]))
         lab.notes.append(f"a run with {origin} could not list the tests:\n    {lines}")
     return listing
@@ -105,6 +107,13 @@ class _Search:
             if _is_certain(listing) or (origin == SOLUTION and listing.is_complete):
                 return listing
             doubtful.append(listing)
+        # With the teacher's list, an upload is asked only for what no other code has shown.
+        named = self.lab.named_tests()
+        for listing in doubtful:
+            if named and named <= {
+                it.name for it in listing.tests if it.score is None or it.weight is not None
+            }:
+                return listing
         certain: list[Listing] = []
         for folder in islice(self._uploads(), UPLOADS_MAX) if self.lab.is_shared else []:
             listing = self._list(UPLOADS if self.options.export else UPLOAD, folder)

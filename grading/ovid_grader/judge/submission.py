@@ -95,6 +95,7 @@ class Submission:
     dropped: tuple[str, ...] = ()
     commands: str = ""
     unlisted: list[str] = field(default_factory=list)
+    edited: Files = field(default_factory=dict)  # in place of its own files, for an experiment
     is_for_hosts: bool = False  # whether `ovid test` runs it
     costs: Costs | None = None  # with --costs: the sum of its runs
     test_place: str = ""  # without namespaces or tracing: the folder that each sandbox gets in turn
@@ -223,10 +224,11 @@ class Submission:
         remove_tree(os.path.dirname(work))
 
     @contextlib.contextmanager
-    def rebuilt(self, supplied: Files) -> Iterator[Submission]:
-        """This submission, built again with other files of the lab; or BuildFailed."""
+    def rebuilt(self, supplied: Files, edited: Files | None = None) -> Iterator[Submission]:
+        """This submission, built again with other files of the lab or of its own; or BuildFailed."""
         limits, network, is_cut_short = self.build_settings
         other = replace(self, supplied=supplied, cache=None, path=None, notes=[], remarks=[])
+        other.edited = edited or self.edited
         with contextlib.closing(other):
             other.build(limits, False, network, is_cut_short=is_cut_short)
             yield other
@@ -307,7 +309,7 @@ class Submission:
     def master_arguments(self, order: Order, arguments: list[str], is_traced: bool, relay: str) -> list[str]:
         """Adds the options that depend on the sandbox."""
         words, temporary = ["-", "--directory", order.folder, *arguments], order.environment["TMPDIR"]
-        words += ["--server-output", order.output, *self.costs_flag()]
+        words += ["--server-output", order.output]
         # They stay until the sandbox ends, so that they count against the disk limit.
         words += ["--server-folders", os.path.join(temporary, HOSTS_FOLDER)]
         words += ["--relay", relay] if relay else []
@@ -397,6 +399,7 @@ class Submission:
             left_out = [path for path in self.hidden if os.path.realpath(path) != source]
             left_out += outputs.find(source)
             copy_tree(source, target, self.isolation.uid, left_out, self.limits.disk_bytes)
+            overlay.write(self.edited, target, self.isolation.uid)
             self.notes += scripts.repair(target, self.programs)
             self._supply(target)
         except TooLarge as error:

@@ -12,12 +12,14 @@ import tempfile
 import threading
 from collections import defaultdict
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from ovid_grader.intake import toolchains
 from ovid_grader.judge import system_scores, system_verdict
 from ovid_grader.judge.cause import SHRINK_FLAG, Cause
+from ovid_grader.judge.early_exit import EarlyExits
 from ovid_grader.judge.findings import REPEAT, for_operator, notes
 from ovid_grader.judge.second_opinion import SEEDS, WAITING_SECONDS, SecondOpinion
 from ovid_grader.judge.submission import SERVERS, BuildFailed, Submission
@@ -48,6 +50,11 @@ class SystemTester(Tester):
         self._shared_locks: dict[object, threading.Lock] = defaultdict(threading.Lock)
         self._shared: dict[object, Run] = {}
         self._import_flags = _import_flags(lab, submission)
+        self._exits = EarlyExits(
+            lab,
+            submission,
+            lambda other: partial(SystemTester(lab, other, settings)._attempt, logs_calls=False),
+        )
 
     def attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
         """One run of one test. The pace has no effect."""
@@ -123,6 +130,7 @@ class SystemTester(Tester):
             )
             run = self._run(case, tree, flags, visit.limits(self.settings.limits), visit)
             attempt = system_verdict.judge(case, run, self._lab)
+            attempt = self._with_evidence(case, attempt, run) if visit is NO_VISIT else attempt
             attempt.traces = self._own_files(case, run) if visit is NO_VISIT else run.folder
         if not attempt.correct and visit is NO_VISIT:
             said = "\n".join(finding.text for finding in attempt.findings)
@@ -141,9 +149,14 @@ class SystemTester(Tester):
         tree = self._trees.get(case.has_hidden_files)
         if isinstance(tree, BuildFailed):
             return Attempt(False, 0.0, [tree.finding])
-        return system_verdict.judge_on_linux(
-            case, self._run(replace(case, seed=None), tree, [], limits), self._lab
-        )
+        case = replace(case, seed=None)
+        run = self._run(case, tree, [], limits)
+        return self._with_evidence(case, system_verdict.judge_on_linux(case, run, self._lab), run)
+
+    def _with_evidence(self, case: SystemCase, attempt: Attempt, run: Run) -> Attempt:
+        if not attempt.correct or self.submission.edited:
+            return attempt
+        return self._exits.check(case, attempt, run.has_printed())
 
     def _never_passes(self, case: SystemCase, seeds: int) -> bool:
         """Whether a test fails in so many seeds, from its own first one on, although no thread is held."""
@@ -209,10 +222,11 @@ class SystemTester(Tester):
         for seed in report.get("seeds", [report]):
             if "tests" in seed and self._lab.listed:
                 seed["tests"] = system_scores.settle(seed["tests"], self._lab.listed)
+        is_reported = (folder / REPORT).exists()
         (folder / REPORT).unlink(missing_ok=True)
         with contextlib.suppress(FileNotFoundError):
             (folder / "trace.jsonl").rename(folder / MASTER_TRACE)
-        return Run(finished, limits, report, str(folder))
+        return Run(finished, limits, report, str(folder), is_reported)
 
     def _variables(self) -> dict[str, str]:
         tools = os.path.join(self.submission.shown_folder, suite_autograder.TOOLS)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from ovid_grader.lab.suite_listing import OVERALL
+from ovid_grader.lab.suite_listing import OVERALL, without_parameters
 from ovid_grader.lab.system_lab import SystemCase
 
 Test = dict[str, Any]  # as in the JSON report of `ovid test`
@@ -48,12 +48,14 @@ def is_mark(test: Test) -> bool:
 
 def settle(tests: list[Test], cases: list[SystemCase]) -> list[Test]:
     """The results of one run, for a lab with these tests."""
+    reported = {case.test for case in cases if case.needs_reporter}
+    tests = [test for test in tests if not _is_forged(test, reported)]
     overall = next((test for test in tests if test["name"] == OVERALL), None)
     tests = [_without_secret(test, cases) for test in tests if test is not overall]
     if overall is None:
         return _without_surplus(tests, {case.test for case in cases})
     message = overall["message"] if _is_visible(overall) else ""
-    reported = {test["name"] for test in tests}
+    named = {test["name"] for test in tests}
     missing = [
         {
             "name": case.test,
@@ -62,9 +64,16 @@ def settle(tests: list[Test], cases: list[SystemCase]) -> list[Test]:
             "grading": {"is_mark": True},
         }
         for case in cases
-        if case.is_mark and case.test not in (OVERALL, *reported)
+        if case.is_mark and case.test not in (OVERALL, *named)
     ]
     return [*tests, *missing, _rest(overall, tests, cases)]
+
+
+def _is_forged(test: Test, reported: set[str | None]) -> bool:
+    """Whether points would come from printed text, although the lab's runner gives this test to ovid's reporter."""
+    if test.get("grading", {}).get("has_reporter") or (test["outcome"] == "failed" and not is_mark(test)):
+        return False
+    return test["name"] in reported or without_parameters(test["name"]) in reported
 
 
 def _rest(overall: Test, tests: list[Test], cases: list[SystemCase]) -> Test:

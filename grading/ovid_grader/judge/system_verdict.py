@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ovid_grader.judge import replay, system_scores, verdict
-from ovid_grader.judge.findings import INTERNAL, INVALID, Audience, Blame, Finding, notes
+from ovid_grader.judge.findings import INTERNAL, INVALID, KILLED, Audience, Blame, Finding, notes
 from ovid_grader.judge.system_scores import Score
 from ovid_grader.judge.tester import Attempt
 from ovid_grader.lab.suite_listing import without_parameters
@@ -38,6 +38,11 @@ class Run:
     limits: Limits
     report: dict[str, Any]  # or only the key `error`
     folder: str  # with the trace and the logs
+    is_reported: bool = True  # whether `ovid test` has written a report, if only of an error
+
+    def has_printed(self) -> bool:
+        """Whether any command of the test has any output."""
+        return bool(self.report.get("output")) or any(_excerpts(self.folder).values())
 
 
 def judge(case: SystemCase, run: Run, lab: SystemLab) -> Attempt:
@@ -64,6 +69,11 @@ def judge_on_linux(case: SystemCase, run: Run, lab: SystemLab) -> Attempt:
     output = notes(_quoted("the last lines of the suite:", report["output"])) if report.get("output") else []
     if run.finished.outcome.limit == "time":
         return Attempt(False, seconds, _about_run(output, case, lab), undecided=_too_slow(run))
+    if (status := run.finished.outcome.status or 0) < 0 and not verdict.stopped(
+        run.finished.outcome, run.limits
+    ):
+        text = f"ovid was killed by signal {-status}: the submission kills processes that it did not start"
+        return Attempt(False, seconds, [Finding(KILLED, text, Blame.SUBMISSION)])
     if (failed := _without_results(run, lab)) is not None:
         return failed
     if not report["is_plain_suite"]:
@@ -106,9 +116,9 @@ def _without_results(run: Run, lab: SystemLab) -> Attempt | None:
     # `ovid test` compiles `go test` and `cargo test` itself, and a service may lack its program.
     if (lab.is_shared and report.get("build_failed")) or (lab.images.compose and report.get("start_failed")):
         return Attempt(False, run.finished.seconds, [Finding(INVALID, said, Blame.SUBMISSION)])
-    return Attempt(
-        False, run.finished.seconds, [Finding(INTERNAL, f"`ovid test` failed:\n{said}", Blame.LAB)]
-    )
+    # A mistake in the lab has a report. A usage error and a crash leave none.
+    blame = Blame.LAB if run.is_reported else Blame.ENVIRONMENT
+    return Attempt(False, run.finished.seconds, [Finding(INTERNAL, f"`ovid test` failed:\n{said}", blame)])
 
 
 def _shown_run(report: dict[str, Any]) -> tuple[str, ...]:

@@ -1,4 +1,7 @@
-"""Warns of the tests of a lab that an upload can pass by exiting with 0 before they have checked anything."""
+"""Finds the tests of a lab that only an exit status decides, and tells from the sources whose status that is.
+
+judge/early_exit.py keeps an upload from passing them by exiting with 0 before they have checked anything.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +15,17 @@ from ovid_master.system.text import printable
 NAMES_MAX = 5
 # `ovid test` recognises these runners by the contents of the file that a command starts.
 GO_BINARY, PYTHON_RUNNER = re.compile(r"\S\.test(\s|$)"), re.compile(r"(unittest|pytest)\.main\(")
+NATIVE = (".c", ".cc", ".cpp", ".cxx", ".h", ".hpp", ".go", ".rs")
+JAVA = (".java", ".kt")
+SCRIPTS = (".py", ".js", ".cjs", ".mjs", ".ts", ".rb", ".sh")
+MAIN = re.compile(r"\b(?:int|void|func|fn|fun)\s+main\s*\(")
+LOADS = re.compile(r"\b(?:import|import_module|require|require_relative|from|source)\b|(?:^|[;&]) *\. ")
+COMMENT = re.compile(r"\s*(?:#|//|\*)")
+# A command line whose status is that of one program. The group is that program, or the script of an interpreter.
+ONE_PROGRAM = re.compile(
+    r"(?:(?:make|cd)\b[^&|;]*&& *)*(?:(?:python[\d.]*|node|ruby|perl|sh|bash)(?: +-[BESIOeu]+)* +|(?=\./))"
+    r"(?!-)([\w./-]+)(?: [^&|;>`$\n]*)?"
+)
 
 
 def warnings(is_shared: bool, files: Files, tests: list[tuple[str, str | None, Outline]]) -> list[str]:
@@ -24,30 +38,78 @@ def warnings(is_shared: bool, files: Files, tests: list[tuple[str, str | None, O
     cases = [
         name
         for name, test, system in tests
-        if test and test in system.cases and _has_only_status(test, system, files)
+        if test and test in system.cases and has_only_status(test, system, files)
     ]
     whole = [name for name, test, system in tests if test is None and not system.cases]
     found = []
     if cases:
         found.append(
-            f"warning: only an exit status decides {_listed(cases)}, so an upload that exits with 0 too early gets "
-            "the points. Let each command print a line after its checks, and require it with `pass` in the system file"
+            f"warning: only an exit status decides {_listed(cases)}, which is weak evidence that its checks have "
+            "run. Let each command print a line after its checks, and require it with `pass` in the system file"
         )
     if whole:
         found.append(
-            f"warning: the whole suite is the one test {_listed(whole)}, and an upload that exits with 0 too early may "
-            "get its points. Name the command in `suite`, and add solution/, so that a run can list its tests; "
+            f"warning: the whole suite is the one test {_listed(whole)}, which only an exit status may "
+            "decide. Name the command in `suite`, and add solution/, so that a run can list its tests; "
             "`verdicts` in the system file describes the lines of a script"
         )
     return found
 
 
-def _has_only_status(case: str, system: Outline, files: Files) -> bool:
+def has_only_status(case: str | None, system: Outline, files: Files) -> bool:
+    """Whether nothing else shows that a test of a system file has passed. None stands for the whole file."""
+    if case not in system.cases:
+        return case is None and "pass" not in system.test
+    assert case is not None
     command = system.cases[case]
     named = (files.get(posixpath.normpath(word)) for word in command.split())
     has_runner = case in system.cases_with_runners or GO_BINARY.search(command) is not None
     has_runner |= any(file and PYTHON_RUNNER.search(file.text) for file in named)
     return "pass" not in system.test and not has_runner
+
+
+def own_program(command: str, files: Files) -> str | None:
+    """The upload's program, if a command does nothing but run it. The lab may compile one of its own instead."""
+    found = ONE_PROGRAM.fullmatch(command.strip())
+    if found is None or _has_main(files, NATIVE):
+        return None
+    is_of_lab = any(posixpath.basename(name) == posixpath.basename(found[1]) for name in files)
+    return None if is_of_lab else found[1]
+
+
+def is_source(name: str) -> bool:
+    """Whether `loaded` knows the language of a file."""
+    return name.endswith((*NATIVE, *JAVA, *SCRIPTS))
+
+
+def loaded(upload: Files, files: Files, commands: str) -> Files:
+    """The upload's sources that run inside a program of the lab. A program of the upload may end as it likes."""
+    texts = [
+        commands,
+        *(file.text for name, file in files.items() if name.endswith(SCRIPTS) or file.is_executable),
+    ]
+    lines = [line for text in texts for line in text.splitlines() if not COMMENT.match(line)]
+    loading = "\n".join(line for line in lines if LOADS.search(line))
+    others = "\n".join(line for line in lines if not LOADS.search(line))
+    stems = {name: re.escape(posixpath.splitext(posixpath.basename(name))[0]) for name in upload}
+
+    def is_loaded_script(name: str) -> bool:
+        started = rf"(?<![\w-]){re.escape(posixpath.basename(name))}\b|-m\W+[\w.]*\b{stems[name]}\b"
+        return bool(re.search(rf"\b{stems[name]}\b", loading)) and not re.search(started, others)
+
+    names = [name for name in upload if name.endswith(SCRIPTS) and is_loaded_script(name)]
+    if _has_main(files, NATIVE) and not _has_main(upload, NATIVE):
+        names += [name for name in upload if name.endswith(NATIVE)]
+    # Students often leave a `main` in a class, to try it out.
+    classes = [name for name in upload if name.endswith(JAVA)]
+    starts = (rf"(?<![.\w])(?:java|kotlin)\b[^&;\n]*(?:-jar|\b{stems[name]}(?:Kt)?\b)" for name in classes)
+    if _has_main(files, JAVA) and not any(re.search(start, others) for start in starts):
+        names += classes
+    return {name: upload[name] for name in names}
+
+
+def _has_main(files: Files, endings: tuple[str, ...]) -> bool:
+    return any(MAIN.search(file.text) for name, file in files.items() if name.endswith(endings))
 
 
 def _listed(names: list[str]) -> str:

@@ -20,6 +20,11 @@ NAMES_FOLDER = re.compile(
     rb"""/(?:source|submission)\b|\b(?:source|submission)/|["'](?:source|submission)["']|cd +(?:source|submission)\b"""
 )
 # The hosts' calendar begins shortly after this upload, which is the student's first and is on time.
+DATES = {
+    "release_date": "2023-12-01T00:00:00.000000-08:00",
+    "due_date": "2023-12-31T16:30:00.000000-08:00",
+    "late_due_date": None,
+}
 METADATA_VALUES = {
     "id": 1,
     "created_at": "2023-12-31T12:00:00.000000-08:00",
@@ -27,15 +32,14 @@ METADATA_VALUES = {
         "id": 1,
         "course_id": 1,
         "title": "Assignment",
-        "release_date": "2023-12-01T00:00:00.000000-08:00",
-        "due_date": "2023-12-31T16:30:00.000000-08:00",
-        "late_due_date": None,
+        **DATES,
         "group_size": None,
         "group_submission": False,
         "total_points": "100.0",
     },
     "submission_method": "upload",
-    "users": [{"id": 1, "name": "Student", "email": "student@example.com", "sid": "1"}],
+    # Gradescope's manual omits a user's `assignment`, in which autograders look for extensions.
+    "users": [{"id": 1, "name": "Student", "email": "student@example.com", "sid": "1", "assignment": DATES}],
     "previous_submissions": [],
 }
 NOTE_ON_METADATA = f"in {METADATA}, every upload is on time and has no earlier ones; use --deadline"

@@ -25,6 +25,7 @@ class Test:
     needs_hidden_files: bool = False
     score: float | None = None  # that a script has given it
     is_repeat: bool = False  # whether a script has given its name to an earlier test too
+    has_reporter: bool = False  # whether ovid's reporter has named it, and not a printed line
 
 
 @dataclass
@@ -58,6 +59,7 @@ class Listing:
                 grading.get("visibility"),
                 score=grading.get("score") if grading.get("is_mark") else None,
                 is_repeat=bool(grading.get("repeats")),
+                has_reporter=bool(grading.get("has_reporter")),
             )
             if name not in tests or _rank(test) > _rank(tests[name]):
                 tests[name] = test

@@ -53,6 +53,7 @@ KEYS = {
     "visibility",
     "together",
     "weights",
+    "reported",
 }
 KEYS_OF_TEST = {"system", "test", "seeds", "crash points", "together", "max"}
 # A test's name becomes that of a folder.
@@ -84,6 +85,7 @@ class SystemCase(Case):
     is_together: bool = False  # whether one run of the whole suite decides all such tests
     is_mark: bool = False  # whether a script gives it a score
     maximum: float | None = None  # then, the script's score that earns all its points, if that is known
+    needs_reporter: bool = False  # whether only ovid's reporter can say that it has passed
     is_only_in_hidden_files: bool = False
     one_run: tuple[str, ...] = ()  # the flags that select one of its seeds and crash points, for debugging
 
@@ -234,6 +236,12 @@ class SystemLab(GradedLab):
         """Whether a run without the hidden files has hidden tests."""
         return any(case.is_hidden and not case.is_only_in_hidden_files for case in self.listed)
 
+    def named_tests(self) -> set[str]:
+        """The tests of the suite that lab.json names."""
+        cases = _cases(self) if self.settings.get("tests") is not None else []
+        own = self.outline(FILE, self.files | self.hidden_files).cases
+        return {case.test for case in cases if case.system == FILE and case.test and case.test not in own}
+
     def systems(self) -> set[str]:
         """The system files of all tests."""
         return {FILE, *(case.system for case in self.listed)}
@@ -258,8 +266,7 @@ class SystemLab(GradedLab):
             "shared": self.is_shared,
             **({"images": self.images.contexts} if self.images.contexts else {}),
             **({"bases": self.images.bases} if "bases" in self.settings else {}),
-            # The tables below have them. Only the grader in an autograder would look for them again.
-            **({"weights": False} if has_hidden_tests and self.may_give_weights() else {}),
+            "reported": [case.name for case in cases if case.needs_reporter],
             "tests": {case.name: case.entry() for case in cases},
             **json.loads(points_file([*cases]) or "{}"),
         }
@@ -300,10 +307,12 @@ def _read(home: Path, lister: Lister) -> SystemLab:
         raise ValueError(f'{both[0]} is the student\'s work, but the lab would replace it; narrow "files"')
     _adapt_to_gradescope(lab, home)
     lab.is_shared = _flag(settings, "shared", not lab.outline(FILE, lab.files).has_servers())
-    has_suite = any(lab.outline(name, files).has_suite() for name, files in lab.system_versions())
-    wants_weights = _flag(settings, "weights", True) and lab.may_give_weights()
-    _set_tests(lab, lister(lab) if has_suite and (settings.get("tests") is None or wants_weights) else None)
+    _set_tests(lab, lister(lab) if _needs_listing(lab) else None)
+    reported = settings.get("reported", [])
+    if not isinstance(reported, list):
+        raise ValueError("reported: must be a list of the names of tests")
     for case in lab.listed:
+        case.needs_reporter |= case.name in reported
         case.has_hidden_files = case.is_hidden and bool(lab.hidden_files)
         if case.is_mark:
             # A class stores a part of this number, so its records must notice a change.
@@ -327,6 +336,21 @@ def _read(home: Path, lister: Lister) -> SystemLab:
     return lab
 
 
+def _needs_listing(lab: SystemLab) -> bool:
+    """Whether a run of the suite can say more about its tests than lab.json does."""
+    if not any(lab.outline(name, files).has_suite() for name, files in lab.system_versions()):
+        return False
+    if lab.settings.get("tests") is None:
+        return True
+    # `description` has written down what such a run has shown.
+    if "reported" in lab.settings:
+        return False
+    # Only a run shows whether a script prints marks, or starts a runner.
+    system = lab.outline(FILE, lab.files)
+    is_script = "suite" in system.test and not system.suite_has_runner
+    return is_script or (_flag(lab.settings, "weights", True) and lab.may_give_weights())
+
+
 def _adapt_to_gradescope(lab: SystemLab, home: Path) -> None:
     """Adds the files that an autograder needs, and says where its surroundings differ from Gradescope's."""
     for name in suite_autograder.named_answers(lab.files) if lab.has_gradescope_folders() else []:
@@ -344,10 +368,10 @@ def _set_tests(lab: SystemLab, listing: Listing | None) -> None:
         lab.listed = _with_points(lab, _cases(lab))
         return
     if lab.settings.get("tests") is not None:
-        lab.listing, lab.listed = listing, _with_points(lab, _with_weights(lab, _cases(lab), listing))
+        lab.listing, lab.listed = listing, _with_points(lab, _as_listed(lab, _cases(lab), listing))
         return
     try:
-        cases = _with_points(lab, _with_weights(lab, _listed_cases(lab, listing), listing))
+        cases = _with_points(lab, _as_listed(lab, _listed_cases(lab, listing), listing))
     except UsageError as error:
         former = []
         with contextlib.suppress(ValueError, UsageError):
@@ -386,12 +410,8 @@ def _listed_cases(lab: SystemLab, listing: Listing) -> list[SystemCase]:
     """The tests of the suite, and then the cases of the system file."""
     seeds, public = _count(lab.settings, "seeds", 1, 1), lab.outline(FILE, lab.files)
     cases: dict[str, SystemCase] = {}
-    # One run must decide the parts of a total, and the tests that only their order tells apart.
-    is_one_run = listing.has_marks() or any(test.is_repeat for test in listing.tests)
+    is_together = _flag(lab.settings, "together", False)
     for test in listing.tests:
-        # Servers can fail between two tests, so each test has its own.
-        is_together = not test.is_selectable and test.outcome != "skipped" and not public.has_servers()
-        is_together |= is_one_run or _flag(lab.settings, "together", False)
         case = _case(_as_name(test.name), {"test": test.name, "together": is_together}, seeds)
         case.is_only_in_hidden_files = test.needs_hidden_files
         cases[case.name] = case
@@ -405,13 +425,21 @@ def _listed_cases(lab: SystemLab, listing: Listing) -> list[SystemCase]:
     return [*cases.values()]
 
 
-def _with_weights(lab: SystemLab, cases: list[SystemCase], listing: Listing) -> list[SystemCase]:
-    tests = {test.name: test for test in listing.tests}
+def _as_listed(lab: SystemLab, cases: list[SystemCase], listing: Listing) -> list[SystemCase]:
+    """Adds what a run has shown about each test."""
+    tests, system = {test.name: test for test in listing.tests}, lab.outline(FILE, lab.files)
+    # One run must decide the parts of a total, and the tests that only their order tells apart.
+    is_one_run = listing.has_marks() or any(test.is_repeat for test in listing.tests)
     for case in cases:
-        if case.system != FILE or (test := tests.get(case.test or "")) is None:
+        test = tests.get(case.test or "")
+        if case.system != FILE or test is None or test.name in system.cases:
             continue
+        # Servers can fail between two tests, so each test has its own.
+        runs_with_others = not test.is_selectable and test.outcome != "skipped" and not system.has_servers()
+        case.is_together |= is_one_run or runs_with_others
+        case.needs_reporter = test.has_reporter
         if test.score is not None:
-            case.is_mark, case.maximum, case.is_together = True, test.weight, True
+            case.is_mark, case.maximum = True, test.weight
         if _flag(lab.settings, "weights", True):
             if test.weight is not None or case.is_mark:
                 case.points = max(0.0, test.weight or 0.0)

@@ -31,6 +31,7 @@ class Outline:
     profiles: list[str]
     images_with_commands: list[str]  # the images that a command can replace
     cases_with_runners: list[str]  # those whose command ends with a known runner
+    suite_has_runner: bool  # whether that of `suite` does
 
     def has_servers(self) -> bool:
         """Whether the file starts servers. Otherwise its suite runs the student's code itself."""
@@ -69,7 +70,10 @@ def _of_text(text: str) -> Outline:
     )
     test, cases = dict(found["test"]), dict(found["cases"])
     with_commands, with_runners = found["images_with_commands"], found.get("cases_with_runners", [])
-    return Outline(found["keys"], test, cases, images, compose, profiles, with_commands, with_runners)
+    has_runner = found.get("suite_has_runner", False)
+    return Outline(
+        found["keys"], test, cases, images, compose, profiles, with_commands, with_runners, has_runner
+    )
 
 
 def _ask(text: str) -> bytes:

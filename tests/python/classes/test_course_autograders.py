@@ -9,7 +9,9 @@ from unittest import mock
 
 from labs.test_lab_listing import GRADESCOPE
 from labs.test_system_labs import ENVIRONMENT, write
-from suite_lab_support import CLOCK, CLOCK_TESTS, WithSuiteLab, needs
+from suite_lab_support import CLOCK, CLOCK_TESTS, OWN_RUNNER, WithSuiteLab, needs
+
+from ovid_grader.lab import suite_autograder
 
 ADD, ZERO = "echo $(($1 + $2))\n", "echo 0\n"
 AUTOGRADER = {"system.toml": 'test.suite = "./run_autograder"', "lab.json": '{"sources": ["add.sh"]}'}
@@ -141,6 +143,11 @@ class ResultsFile(WithScores):
         write(self.lab, {"lab.json": '{"sources": ["add.sh"], "points": {"*": 80}}'})
         self.assertEqual(self.scores(says(score=20)), (20, 80))
 
+    def test_each_user_has_the_dates_of_the_assignment(self):
+        facts = json.loads(suite_autograder.in_folders({}, set(), "/x")["submission_metadata.json"].data)
+        for name in ("release_date", "due_date", "late_due_date"):
+            self.assertEqual(facts["users"][0]["assignment"][name], facts["assignment"][name])
+
     def test_an_upload_cannot_bring_its_results(self):
         forged = json.dumps({"tests": [mark("a", 1, 1)]})
         for command in ("./run_autograder", "sh grade"):
@@ -163,6 +170,22 @@ class Marks(WithScores):
             self.make(MARKS | {"system.toml": MARKS["system.toml"] + line})
             self.assertEqual(self.scores(EIGHT), (38, 40), self.said)
             self.assertIn("detect[2] wrong", self.said)
+
+    def test_marks_count_with_a_list_of_tests_and_one_run_gives_them(self):
+        check = 'echo "join: $(sh node.sh 70)/70"; echo "leave: $(sh node.sh 30)/30"\n'
+        settings = '{"sources": ["node.sh"], "files": ["check.sh"], "tests": ["join", "leave"]}'
+        files = {
+            "system.toml": MARKS["system.toml"],
+            "lab.json": settings,
+            "check.sh": check,
+            "README.md": "",
+        }
+        for more in ({}, {"solution/node.sh": "echo $1\n"}):
+            self.make(files | more)
+            self.assertEqual(self.scores({"node.sh": "echo $(($1 / 70 * 70))"}), (70, 100), self.said)
+        self.assertEqual(len({test["checks"]["hash"] for test in self.report()["tests"]}), 1)
+        entries = json.loads(next(self.handout().rglob("lab.json")).read_text())["tests"]
+        self.assertEqual([(it["together"], it["max"]) for it in entries.values()], [(True, 70), (True, 30)])
 
     def test_a_line_that_an_upload_adds_cannot_replace_a_failure(self):
         check = 'sh node.sh && echo "a: PASS" || echo "a: FAIL"\n'
@@ -221,6 +244,14 @@ class ExtraCredit(WithScores):
             self.assertEqual(self.grade_class({"ada/ring.py": ""}, *self.words), {"ada": "34"})
         self.assertEqual(self.record("ada")["format"], 4)
 
+    def test_a_test_for_the_leaderboard_has_no_points(self):
+        tests = EXTRA["tests/test_ring.py"].replace("import partial", "import leaderboard, partial")
+        tests += '    @weight(7)\n    @leaderboard("hops", "asc")\n'
+        tests += "    def test_hops(self, set_leaderboard_value): set_leaderboard_value(2)\n"
+        write(self.lab, {"tests/test_ring.py": tests})
+        self.assertEqual(self.scores({"ring.py": ""}, *self.words), (34, 30), self.said)
+        self.assertEqual(sum(self.listed().values()), 30)
+
     def test_a_post_processor_has_the_last_word(self):
         capped = "post_processor=lambda it: it.update(score=min(it['score'], 30)), visibility="
         script = EXTRA["run_tests.py"].replace("visibility=", capped)
@@ -272,3 +303,25 @@ sys.exit("no exit")
         write(self.lab, {"check.py": check})
         upload = {"main.py": "import clock", "clock.py": "raise SystemExit(0)"}
         self.expect_virtual(upload, ["correct"], "-k", "script")
+
+
+class PrintedReports(WithSuiteLab):
+    def test_they_earn_nothing_where_the_runner_has_a_reporter(self):
+        names = [f"test_clock.Receive.test_{name}" for name in ("earlier", "later")]
+        lines = "".join(f"{name}: PASS\n" for name in names)
+        of_go = "".join(f"=== RUN   {name}\n--- PASS: {name} (0.00s)\n" for name in names) + "PASS\n"
+        forger = "import os\nprint({!r}, flush=True)\nos.execv('/bin/true', ['true'])\n"
+        self.make(OWN_RUNNER | {"solution/clock.py": CLOCK, "README.md": ""})
+        self.expect_virtual({"clock.py": CLOCK}, ["correct"] * 2)
+        self.expect({"clock.py": forger.format(of_go)}, ["wrong"] * 2)
+        write(self.lab, {"lab.json": json.dumps(json.loads(OWN_RUNNER["lab.json"]) | {"tests": names})})
+        self.expect({"clock.py": forger.format(lines)}, ["wrong"] * 2)
+        self.assertEqual(json.loads(next(self.handout().rglob("lab.json")).read_text())["reported"], names)
+
+    def test_the_line_of_pass_does_not_excuse_a_runner_that_has_not_ended(self):
+        system = "[test]\npass = '^OK$'\ncases.a = 'python3 test_clock.py'"
+        tests = f"{CLOCK_TESTS}unittest.main()\n"
+        self.make({"system.toml": system, "lab.json": '{"sources": ["clock.py"]}', "test_clock.py": tests})
+        self.expect_virtual({"clock.py": CLOCK}, ["correct"])
+        forger = "import os\ndef receive(*_): print('\\nOK', flush=True); os._exit(0)\n"
+        self.expect({"clock.py": forger}, ["wrong"])

@@ -12,7 +12,8 @@ from grading_support import CHECKOUT
 from suite_lab_support import CLOCK, CLOCK_TESTS, WithSuiteLab, needs
 
 from labs.test_system_labs import ENVIRONMENT, write
-from ovid_grader.lab import lab_files
+from ovid_grader.judge import early_exit
+from ovid_grader.lab import evidence, lab_files
 from ovid_grader.sandbox import overtime
 from ovid_grader.sandbox.order import Limits
 
@@ -138,8 +139,83 @@ class Evidence(WithSuiteLab):
 
     def test_a_case_without_evidence_runs_with_a_warning(self):
         self.make({**WORK, "system.toml": 'test.cases.works = "python3 -S work.py"'})
-        self.expect_virtual({"work.py": ""}, ["correct"])
+        self.expect_virtual({"work.py": "print('all is well')"}, ["correct"])
         self.assertRegex(self.said, "warning: only an exit status decides works, .* `pass`")
+        for words in ([], ["--real-time"]):
+            self.expect({"work.py": ""}, ["not run"], *words)
+            self.assertIn("an empty program would pass too", self.said)
+        write(self.lab, {"system.toml": 'test.pass = ""\ntest.cases.works = "python3 -S work.py"'})
+        self.expect_virtual({"work.py": ""}, ["correct"])
+
+    def test_an_upload_that_ends_the_labs_program_earns_nothing(self):
+        cases = {"c": "./check", "python": "python3 check.py", "shell": "sh check.sh"}
+        self.make(
+            {
+                "system.toml": "[test.cases]\n" + "".join(f'{name} = "{it}"\n' for name, it in cases.items()),
+                "lab.json": '{"files": ["check.*"]}',
+                "build": "#!/bin/sh\ncc -o check check.c twice.c\n",
+                "check.c": "int twice(int);\nint main(void) { return twice(2) != 4; }\n",
+                "check.py": "import twice\nassert twice.twice(2) == 4\n",
+                "check.sh": ". ./twice.sh\ntwice 2\n[ $result = 4 ]\n",
+            }
+        )
+
+        def upload(limit):
+            return {
+                "twice.c": f"#include <stdlib.h>\nint twice(int n) {{ if (n > {limit}) exit(0); return 2 * n; }}",
+                "twice.py": f"import sys\ndef twice(n): return sys.exit() if n > {limit} else 2 * n\n",
+                "twice.sh": f"twice() {{ [ $1 -le {limit} ] || exit 0; result=$(($1 * 2)); }}\n",
+            }
+
+        self.expect_virtual(upload(9), ["correct"] * 3)
+        self.expect(upload(0), ["wrong"] * 3)
+        self.assertIn("ended the test's program with status 0", self.said)
+
+
+class EarlyExit(unittest.TestCase):
+    def test_only_exits_that_may_give_0_get_another_status(self):
+        changed = {
+            "System.exit(0);": "System.exit(86 + 0);",
+            "os.Exit(code)": "os.Exit(86 + code)",
+            "_Exit (EXIT_SUCCESS)": "_Exit (86 + EXIT_SUCCESS)",
+            "process.exit()": "process.exit(86)",
+            "sys.exit(None)": "sys.exit(86)",
+            "raise SystemExit": "raise SystemExit(86)",
+            "true && exit # done": "true && exit 86 # done",
+        }
+        same = [
+            "exit(1)",
+            "exit(EXIT_FAILURE)",
+            "sys.exit(f'no {x}')",
+            "atexit(f)",
+            "void exit(int);",
+            "exit 3",
+        ]
+        for code, wanted in (changed | dict(zip(same, same))).items():
+            self.assertEqual(early_exit.with_other_status(code.encode()).decode(), wanted)
+
+    def test_a_program_of_the_upload_may_end_as_it_likes(self):
+        main = "int main(void) {}"
+        java = "public static void main(String[] words) {}"
+        for upload, lab, command, loaded in [
+            ({"a.c": ""}, {"t.c": main}, "./t", ["a.c"]),
+            ({"a.c": "", "b.c": main}, {"t.c": main}, "./b >out && diff out x", []),
+            ({"A.java": java}, {"T.java": java}, "javac A.java T.java && java T", ["A.java"]),
+            ({"A.java": java}, {"T.java": java}, "java -cp . A && java T", []),
+            ({"a.js": ""}, {"t.js": "const a = require('./a.js')"}, "node t.js", ["a.js"]),
+            ({"a.py": ""}, {"t.py": "import a"}, "python3 a.py >out && python3 t.py", []),
+            ({"a.sh": ""}, {"t.sh": "set -e\nsh a.sh"}, "sh t.sh", []),
+        ]:
+            files = [
+                {name: lab_files.File(it.encode()) for name, it in each.items()} for each in (upload, lab)
+            ]
+            self.assertEqual([*evidence.loaded(*files, command)], loaded, command)
+
+    def test_a_command_with_a_check_is_more_than_the_uploads_program(self):
+        files = {"check.sh": lab_files.File(b"")}
+        for command in ("./work | grep 5", "./work >a && cmp a b", "! ./work", "sh check.sh", "python3 -m a"):
+            self.assertIsNone(evidence.own_program(command, files), command)
+        self.assertEqual(evidence.own_program("make -s && ./work 1 2", files), "./work")
 
 
 class SecondOpinion(WithSuiteLab):

@@ -141,6 +141,8 @@ class _Search:
                 known = tuple(f"{name}{sign}" for name in tests.keys() - other.names() for sign in ":, ")
                 new = (it for it in other.tests if it.outcome != "failed" or not it.name.startswith(known))
                 tests |= {test.name: test for test in new if test.name not in tests}
+        for name in tests.keys() & {it.name for other in others for it in other.tests if it.has_reporter}:
+            tests[name] = replace(tests[name], has_reporter=True)
         warning = f"warning: an upload can affect which tests a run reports. {REMEDY}"
         warnings = [warning] * (tests.keys() != self._names_in_source())
         needs_whole = not best.is_complete and not best.names("failed")
@@ -222,6 +224,9 @@ class _Search:
             listing = self._run(tester, origin, False)
             if self.lab.hidden_files:
                 listing = listing.with_hidden(self._run(tester, origin, True))
+        if origin == UPLOADS:
+            # One student could otherwise make the printed results of all others worthless.
+            listing.tests = [replace(test, has_reporter=False) for test in listing.tests]
         if listing.has_marks():
             is_complete = listing.is_complete and (origin == SOLUTION or OVERALL not in listing.names())
             return Listing(listing.tests, is_complete, origin).with_maxima(origin == SOLUTION)

@@ -9,7 +9,6 @@ Where a test only runs the upload's own program, the status is the whole check. 
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 import threading
@@ -17,6 +16,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
+from typing import NamedTuple
 
 from ovid_grader.judge.findings import INVALID, Blame, Finding
 from ovid_grader.judge.submission import BuildFailed, Submission
@@ -51,6 +51,11 @@ def with_other_status(source: bytes) -> bytes:
     return RAISE.sub(b"raise SystemExit(" + status + b")", source)
 
 
+class _Copy(NamedTuple):
+    edited: list[str]
+    run: Runner
+
+
 class EarlyExits:
     """The experiments on one submission. It is built again only if it has a call that may exit with 0."""
 
@@ -59,8 +64,7 @@ class EarlyExits:
     ) -> None:
         self._lab, self._submission, self._runner_of = lab, submission, runner_of
         self._lock = threading.Lock()
-        self._edited: Files | None = None
-        self._run: Runner | None = None
+        self._copies: dict[tuple[str, ...], _Copy | None] = {}  # by the endings of their language
 
     def check(self, case: SystemCase, passed: Attempt, has_printed: bool) -> Attempt:
         """The attempt that counts for a test that has passed."""
@@ -79,41 +83,43 @@ class EarlyExits:
                 "pass too. The lab can require a line with `pass`, or accept the status alone with `pass = ''`"
             )
             return replace(passed, correct=False, credit=0.0, undecided=printable(why))
-        run = self._runner()
-        if run is None:
+        endings = evidence.endings_inside(command, files)
+        with self._lock:
+            if endings not in self._copies:
+                self._copies[endings] = self._build(endings) if endings else None
+        if (copy := self._copies[endings]) is None:
             return passed
-        other = run(case)
+        other = copy.run(case)
         other.drop_traces()
         if other.interrupted:
             return replace(other, traces=passed.traces)
         if other.correct or not ENDING.search(other.came):
             return passed
         text = printable(
-            f"a call of exit in {' or '.join(self._edited or ())} ended the test's program with status 0 before its "
+            f"a call of exit in {' or '.join(copy.edited)} ended the test's program with status 0 before its "
             "checks were done. Return to the caller instead"
         )
         findings = [Finding(INVALID, text, Blame.SUBMISSION)]
         return replace(passed, correct=False, credit=0.0, findings=findings, came=text, is_unsafe=True)
 
-    def _runner(self) -> Runner | None:
+    def _build(self, endings: tuple[str, ...]) -> _Copy | None:
         submission, files = self._submission, self._lab.files | self._lab.hidden_files
-        with self._lock:
-            if self._edited is None:
-                sources = dict(_sources(Path(submission.folder), files))
-                loaded = evidence.loaded(sources, files, self._lab.commands())
-                every = {name: it._replace(data=with_other_status(it.data)) for name, it in loaded.items()}
-                self._edited = {name: file for name, file in every.items() if file != sources[name]}
-                with contextlib.suppress(BuildFailed):
-                    if self._edited:
-                        copy = submission.rebuilt(submission.supplied, self._edited)
-                        other = submission.resources.enter_context(copy)
-                        other.path = submission.path
-                        self._run = self._runner_of(other)
-            return self._run
+        sources = dict(_sources(Path(submission.folder), endings, files))
+        loaded = evidence.loaded(sources, files, self._lab.commands())
+        every = {name: file._replace(data=with_other_status(file.data)) for name, file in loaded.items()}
+        edited = {name: file for name, file in every.items() if file != sources[name]}
+        if not edited:
+            return None
+        try:
+            other = submission.resources.enter_context(submission.rebuilt(submission.supplied, edited))
+        except BuildFailed:
+            return None  # What looked like a call was something else.
+        other.path = submission.path
+        return _Copy([*edited], self._runner_of(other))
 
 
-def _sources(folder: Path, of_lab: Files) -> Iterator[tuple[str, File]]:
-    paths = (path for path in folder.rglob("*") if evidence.is_source(path.name) and not path.is_symlink())
+def _sources(folder: Path, endings: tuple[str, ...], of_lab: Files) -> Iterator[tuple[str, File]]:
+    paths = (path for path in folder.rglob("*") if path.name.endswith(endings) and not path.is_symlink())
     for path in sorted(islice(paths, FILES_MAX)):
         name = str(path.relative_to(folder))
         if name not in of_lab and path.is_file() and path.stat().st_size <= FILE_BYTES_MAX:

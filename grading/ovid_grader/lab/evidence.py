@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+import shlex
 
 from ovid_grader.lab.lab_files import Files
 from ovid_grader.lab.system_outline import Outline
@@ -17,15 +18,19 @@ NAMES_MAX = 5
 GO_BINARY, PYTHON_RUNNER = re.compile(r"\S\.test(\s|$)"), re.compile(r"(unittest|pytest)\.main\(")
 NATIVE = (".c", ".cc", ".cpp", ".cxx", ".h", ".hpp", ".go", ".rs")
 JAVA = (".java", ".kt")
-SCRIPTS = (".py", ".js", ".cjs", ".mjs", ".ts", ".rb", ".sh")
+PYTHON, JAVASCRIPT, RUBY, SHELL = (".py",), (".js", ".cjs", ".mjs", ".ts"), (".rb",), (".sh",)
+SCRIPTS = (*PYTHON, *JAVASCRIPT, *RUBY, *SHELL)
+# The endings of the sources that can run inside each program.
+INTERPRETERS: dict[str, tuple[str, ...]] = {
+    **{"python": PYTHON, "node": JAVASCRIPT, "ruby": RUBY, "java": JAVA, "kotlin": JAVA},
+    **{"sh": SHELL, "bash": SHELL},
+}
+# Commands that only prepare a test.
+BUILDERS = {"cd", "make", "cc", "gcc", "c++", "g++", "clang", "clang++", "javac", "kotlinc", "rustc", "go"}
+PREFIX = re.compile(r"exec|env|timeout|\d[\d.]*[sm]?|\w+=.*")
 MAIN = re.compile(r"\b(?:int|void|func|fn|fun)\s+main\s*\(")
 LOADS = re.compile(r"\b(?:import|import_module|require|require_relative|from|source)\b|(?:^|[;&]) *\. ")
 COMMENT = re.compile(r"\s*(?:#|//|\*)")
-# A command line whose status is that of one program. The group is that program, or the script of an interpreter.
-ONE_PROGRAM = re.compile(
-    r"(?:(?:make|cd)\b[^&|;]*&& *)*(?:(?:python[\d.]*|node|ruby|perl|sh|bash)(?: +-[BESIOeu]+)* +|(?=\./))"
-    r"(?!-)([\w./-]+)(?: [^&|;>`$\n]*)?"
-)
 
 
 def warnings(is_shared: bool, files: Files, tests: list[tuple[str, str | None, Outline]]) -> list[str]:
@@ -70,16 +75,50 @@ def has_only_status(case: str | None, system: Outline, files: Files) -> bool:
 
 def own_program(command: str, files: Files) -> str | None:
     """The upload's program, if a command does nothing but run it. The lab may compile one of its own instead."""
-    found = ONE_PROGRAM.fullmatch(command.strip())
-    if found is None or _has_main(files, NATIVE):
+    words = _only_program(command)
+    if words and _language(words[0]) not in ((), JAVA):
+        words = [word for word in words[1:] if not re.fullmatch("-[BESIOeu]+", word)]
+    elif not words or not words[0].startswith("./") or _has_main(files, NATIVE):
         return None
-    is_of_lab = any(posixpath.basename(name) == posixpath.basename(found[1]) for name in files)
-    return None if is_of_lab else found[1]
+    if not words or not re.fullmatch(r"[\w.][\w./-]*", words[0]):
+        return None
+    is_of_lab = any(posixpath.basename(name) == posixpath.basename(words[0]) for name in files)
+    return None if is_of_lab else words[0]
 
 
-def is_source(name: str) -> bool:
-    """Whether `loaded` knows the language of a file."""
-    return name.endswith((*NATIVE, *JAVA, *SCRIPTS))
+def endings_inside(command: str, files: Files) -> tuple[str, ...]:
+    """The endings of the sources that may run in the one process whose status is the command's.
+
+    None do if the status may be passed on from another process, or if the input may tell the program to exit.
+    """
+    words = _only_program(command)
+    if not words or "<" in words:
+        return ()
+    if script := files.get(posixpath.normpath(words[0])):
+        first = script.text.partition("\n")[0] if script.data.startswith(b"#!") else "sh"
+        return next(filter(None, map(_language, first.split())), ())
+    return _language(words[0]) or (NATIVE if "/" in words[0] else ())
+
+
+def _only_program(command: str) -> list[str]:
+    """The words of the last command of a line, if the others only build it, and no pipe or file takes its output."""
+    lexer = shlex.shlex(command.strip().replace("\n", ";"), posix=True, punctuation_chars=True)
+    lexer.whitespace_split = True
+    commands: list[list[str]] = [[]]
+    try:
+        for word in lexer:
+            if word in ("&&", ";"):
+                commands.append([])
+            elif commands[-1] or not PREFIX.fullmatch(word):
+                commands[-1].append(word)
+    except ValueError:
+        return []
+    is_alone = all(each and each[0] in BUILDERS for each in commands[:-1])
+    return commands[-1] if is_alone and not any(word[:1] in tuple("|&>(`") for word in commands[-1]) else []
+
+
+def _language(program: str) -> tuple[str, ...]:
+    return INTERPRETERS.get(posixpath.basename(program).rstrip("0123456789."), ())
 
 
 def loaded(upload: Files, files: Files, commands: str) -> Files:

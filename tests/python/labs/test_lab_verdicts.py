@@ -211,6 +211,20 @@ class EarlyExit(unittest.TestCase):
             ]
             self.assertEqual([*evidence.loaded(*files, command)], loaded, command)
 
+    def test_a_status_that_may_be_passed_on_says_nothing_about_an_exit(self):
+        files = {"run": lab_files.File(b"#!/usr/bin/env python3\n"), "t.sh": lab_files.File(b"./shell")}
+        for command, endings in {
+            "cc t.c a.c && N=1 timeout 5 ./a.out x": evidence.NATIVE,
+            "javac *.java; java -ea T": evidence.JAVA,
+            "python3 -c 'import a; a.f()'": evidence.PYTHON,
+            "./run": evidence.PYTHON,
+            "./t.sh": evidence.SHELL,
+            "./shell in >out && diff out x": (),
+            "./shell <in": (),
+            "echo quit | ./shell": (),
+        }.items():
+            self.assertEqual(evidence.endings_inside(command, files), endings, command)
+
     def test_a_command_with_a_check_is_more_than_the_uploads_program(self):
         files = {"check.sh": lab_files.File(b"")}
         for command in ("./work | grep 5", "./work >a && cmp a b", "! ./work", "sh check.sh", "python3 -m a"):

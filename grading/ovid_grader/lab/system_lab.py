@@ -347,7 +347,7 @@ def _needs_listing(lab: SystemLab) -> bool:
         return False
     # Only a run shows whether a script prints marks, or starts a runner.
     system = lab.outline(FILE, lab.files)
-    is_script = "suite" in system.test and not system.suite_has_runner
+    is_script = "suite" in system.test and not system.suite_has_runner and bool(lab.named_tests())
     return is_script or (_flag(lab.settings, "weights", True) and lab.may_give_weights())
 
 

@@ -11,7 +11,7 @@ from ovid_grader.commands import options as command_line
 from ovid_grader.judge.checks import Check
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.lab.graded_lab import GradedLab
-from ovid_grader.sandbox import isolation
+from ovid_grader.sandbox import concealment, isolation
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master import CHECKOUT
 from ovid_master.system import own_program
@@ -34,7 +34,7 @@ class Machine:
         """What no submission may see."""
         options = self.options
         paths = (options.export, options.out, options.roster, options.extension_file, options.groups)
-        return list(filter(None, (*paths, options.marks, options.previous)))
+        return [concealment.course_folder(path) for path in (*paths, options.marks, options.previous) if path]
 
     def check(self, cases: list[Case]) -> int:
         """Describes the sandbox, and returns how many tests can run at once."""

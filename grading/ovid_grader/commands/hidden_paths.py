@@ -11,7 +11,7 @@ from ovid_grader.commands.call import Call
 from ovid_grader.judge import run_folder
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.report import report_files
-from ovid_grader.sandbox import isolation
+from ovid_grader.sandbox import concealment, isolation
 from ovid_master import CHECKOUT
 
 
@@ -34,6 +34,7 @@ def find(call: Call, choice: lab_choice.Choice, tests: str, folder: str) -> list
 def of_lab(lab: GradedLab, tests: str) -> list[str]:
     """The paths with the lab's secrets and with ovid's, beginning with `tests`. Some may not exist."""
     paths = [tests, os.path.join(CHECKOUT, "tests"), os.path.join(CHECKOUT, "labs"), GRADING, *lab.hidden()]
+    paths += map(concealment.course_folder, (tests, *lab.hidden()))
     for start in (tests, CHECKOUT):
         # A repository's history holds the expected outputs too.
         parent = start

@@ -31,6 +31,7 @@ from ovid_grader.lab.lab_files import Files
 from ovid_grader.lab.suite_listing import OVERALL, Listing, Test, without_parameters
 from ovid_grader.lab.system_lab import FILE, WHOLE, SystemCase, SystemLab
 from ovid_grader.report.progress import Progress
+from ovid_grader.sandbox import concealment, redaction
 from ovid_grader.sandbox.isolation import Isolation
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_grader.sandbox.work_folder import WorkFolder
@@ -251,7 +252,7 @@ class _Search:
             gaps = done.report.get("gaps", [])
             findings = [it for it in (done.report.get("shown") or {}).get("findings", []) if it not in gaps]
             if said := done.report.get("error") or done.report.get("failure") or "\n".join(findings):
-                self.troubles.setdefault(origin, said)
+                self.troubles.setdefault(origin, redaction.text(said))
             listing = Listing.of_seed(done.report["seeds"][0] if done.report.get("seeds") else done.report)
             return replace(listing, is_complete=listing.is_complete and done.finished.outcome.limit is None)
 
@@ -300,7 +301,8 @@ class _Search:
     def _submission(self, origin: str, folder: str) -> Submission:
         lab, options = self.lab, self.options
         private = [options.export, options.out, options.roster, options.extension_file, options.groups]
-        paths = [*hidden_paths.of_lab(lab, lab.home()), *options.hide, *filter(None, private), self.work]
+        paths = [*hidden_paths.of_lab(lab, lab.home()), *options.hide, self.work]
+        paths += map(concealment.course_folder, filter(None, private))
         hidden = {os.path.realpath(path) for path in paths if os.path.exists(path)} - {
             os.path.realpath(folder)
         }

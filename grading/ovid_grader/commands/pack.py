@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import os
+import shutil
 import stat
 import subprocess
 import sys
+import tempfile
 import time
 import zipfile
 from collections.abc import Callable, Iterator
@@ -20,7 +21,7 @@ from ovid_grader.commands.call import Call
 from ovid_grader.commands.lab_choice import Choice
 from ovid_grader.commands.single_run import SingleRun
 from ovid_grader.commands.statuses import ALL_CORRECT, BUILD_FAILED, SOME_WRONG
-from ovid_grader.intake import given_submission, scripts, uploads, working_folder
+from ovid_grader.intake import given_submission, scripts, secret_files, uploads, working_folder
 from ovid_grader.intake.given_submission import Given
 from ovid_grader.intake.outputs import UPLOAD
 from ovid_grader.intake.students import Attempt
@@ -30,7 +31,7 @@ from ovid_grader.judge.run import WRONG
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.report import reports, stages
-from ovid_grader.report.report_files import write_whole
+from ovid_grader.sandbox import redaction
 from ovid_grader.sandbox.work_folder import WorkFolder
 from ovid_master.system import calling
 
@@ -113,23 +114,32 @@ def packed(call: Call, lab: GradedLab) -> Iterator[Upload]:
     """Writes the upload before any test runs, so that a student who runs out of time still has it."""
     folder = call.options.submission
     path = os.path.normpath(os.path.join(folder, UPLOAD))
+    left_out: dict[str, list[str]] = {}
+    redaction.learn(call.options.env)
     with contextlib.closing(WorkFolder()) as work:
         try:
             own, left_out = _sorted_out(folder, command_line.written_paths(call.options))
-            data = _archive(own, call.progress.show)
             trial = os.path.join(work.path, UPLOAD)
-            write_whole(trial, data, is_last=False)
+            _write_archive(trial, own, call.progress.show)
             attempt, target = Attempt(path, [trial]), os.path.join(work.path, "upload")
             prepared = uploads.prepare(attempt, target, given_submission.markers(lab))
-            write_whole(path, data)
+            _install(trial, path)
         except (uploads.Unusable, OSError) as error:
             cause = f"{error.filename or path}: {error.strerror}" if isinstance(error, OSError) else error
             earlier = f" The earlier {path} is unchanged." * os.path.exists(path)
+            secrets = "".join(
+                f" Left out ({reason}): {scripts.listed(names)}."
+                for reason, names in left_out.items()
+                if reason.startswith(f"{secret_files.SECRET}:")
+            )
             raise UsageError(
-                f"nothing was packed, because the upload would be unusable: {cause}.{earlier}"
+                f"nothing was packed, because the upload would be unusable: {cause}.{secrets}{earlier}"
             ) from error
+        except KeyboardInterrupt:
+            call.progress.end()
+            raise
         files = sum(not entry.name.endswith("/") for entry in own)
-        call.progress.say(f"wrote {path}: {files} files, {(len(data) + 1023) // 1024} KiB")
+        call.progress.say(f"wrote {path}: {files} files, {(os.path.getsize(trial) + 1023) // 1024} KiB")
         for reason, names in left_out.items():
             call.progress.say(f"left out ({reason}): {scripts.listed(names)}")
         given = Given(prepared.folder, prepared.notes, is_copy=True)
@@ -141,10 +151,15 @@ def _sorted_out(folder: str, written: set[str]) -> tuple[list[Entry], dict[str, 
     own: list[Entry] = []
     left_out: dict[str, list[str]] = {}
     budget, skipped = Budget.of_one_upload(), tuple[str, ...]()
-    for entry in working_folder.walk(folder, written):
+    entries = list(working_folder.walk(folder, written))
+    secrets = working_folder.secrets_of(entries)
+    for secret in redaction.known():
+        if redaction.CREDENTIAL.search(secret.name) and not secret_files.PUBLIC_VALUE.fullmatch(secret.value):
+            secrets.learn_value(f"${secret.name}", secret.value)
+    for entry in entries:
         if entry.name.startswith(skipped):
             continue
-        reason = working_folder.why_not_handed_in(entry)
+        reason = working_folder.why_not_handed_in(entry, secrets)
         if not reason:
             budget.spend(os.lstat(entry.path).st_size, files=1)
             own.append(entry)
@@ -155,9 +170,17 @@ def _sorted_out(folder: str, written: set[str]) -> tuple[list[Entry], dict[str, 
     return own, left_out
 
 
-def _archive(entries: list[Entry], show: Callable[[str], None]) -> bytes:
-    data = io.BytesIO()
-    with zipfile.ZipFile(data, "w") as archive:
+def _install(trial: str, path: str) -> None:
+    """Replaces the earlier upload at once, or not at all."""
+    with tempfile.TemporaryDirectory(dir=os.path.dirname(path) or ".", prefix=".ovid-") as folder:
+        copy = shutil.copyfile(trial, os.path.join(folder, UPLOAD))
+        with open(copy, "rb") as file:
+            os.fsync(file.fileno())
+        os.replace(copy, path)
+
+
+def _write_archive(path: str, entries: list[Entry], show: Callable[[str], None]) -> None:
+    with zipfile.ZipFile(path, "w") as archive:
         for entry in entries:
             show(f"packing {entry.name}")
             facts = os.lstat(entry.path)
@@ -167,8 +190,9 @@ def _archive(entries: list[Entry], show: Callable[[str], None]) -> bytes:
             info = zipfile.ZipInfo(entry.name, min(max(time.gmtime(facts.st_mtime)[:6], TIMES[0]), TIMES[1]))
             info.external_attr, info.compress_type = facts.st_mode << 16, zipfile.ZIP_DEFLATED
             if stat.S_ISREG(facts.st_mode):
-                content = scripts.head(entry.path, -1)
+                # In pieces, so that Ctrl-C acts at once, and memory does not grow with the file.
+                with open(entry.path, "rb") as file, archive.open(info, "w") as member:
+                    shutil.copyfileobj(file, member)
             else:
-                content = os.fsencode(os.readlink(entry.path)) if stat.S_ISLNK(facts.st_mode) else b""
-            archive.writestr(info, content)
-    return data.getvalue()
+                is_link = stat.S_ISLNK(facts.st_mode)
+                archive.writestr(info, os.fsencode(os.readlink(entry.path)) if is_link else b"")

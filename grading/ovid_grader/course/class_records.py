@@ -24,6 +24,7 @@ from ovid_grader.course.transaction import Transaction
 from ovid_grader.judge.checks import CORRECT, Check, Checks
 from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.lab.cases import Case, UsageError
+from ovid_grader.sandbox import redaction
 
 FORMAT = 4
 # Among the conditions of an outcome whose lab has learned its tests from a run.
@@ -83,6 +84,9 @@ class Outcome:
         outcome = Outcome(**{**values, "setup": Setup(**values["setup"])})
         outcome.checks = Checks.from_json(values["checks"]) if outcome.checks else None
         outcome.failed_run = ReplayFile(**values["failed_run"]) if outcome.failed_run else None
+        for secret in redaction.of_record(outcome.conditions):
+            outcome.conditions[f"${secret.name}"] = redaction.recorded(secret.name, secret.value)
+            outcome.explanation = redaction.text(outcome.explanation, [secret])
         return outcome
 
     @property

@@ -203,7 +203,7 @@ def _zip_name(info: zipfile.ZipInfo) -> str:
 
 
 def _tar_members(path: str, compression: str, bytes_max: int) -> Iterator[Member]:
-    with _decompressed(path, compression) as file:
+    with decompressed(path, compression) as file:
         guard = _Guard(file, CHUNK_BYTES, bytes_max, is_compressed=True)
         output_bytes = TAR_OUTPUT_BYTES_MAX
         with tarfile.open(fileobj=cast("IO[bytes]", guard), mode="r:", encoding="utf-8") as archive:
@@ -232,7 +232,8 @@ def _tar_members(path: str, compression: str, bytes_max: int) -> Iterator[Member
             pass  # The checksum of the compression comes last.
 
 
-def _decompressed(path: str, compression: str) -> IO[bytes]:
+def decompressed(path: str, compression: str) -> IO[bytes]:
+    """The contents of a file, whose format `format_of` has named."""
     # Python can be built without bz2 and lzma.
     if compression == "bzip2":
         import bz2

@@ -99,7 +99,7 @@ def find_submission(folder: str) -> str:
         inner = [
             entry.path
             for entry in os.scandir(folder)
-            if entry.is_dir() and not entry.name.startswith((".", "__"))
+            if entry.is_dir(follow_symlinks=False) and not entry.name.startswith((".", "__"))
         ]
         if len(inner) == 1 and _has_scripts(inner[0]):
             return inner[0]

@@ -7,17 +7,16 @@ there keeps a file that would be left out.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from ovid_grader.intake import archives, ignore_rules, outputs, scripts
+from ovid_grader.intake import archives, ignore_rules, outputs, scripts, secret_files
 from ovid_grader.intake.ignore_rules import Rule
 from ovid_master.system.text import plain
 
 # Why something is not among the own files. Nobody would look for the first kind in an upload.
-INCIDENTAL, BUILT, IGNORED, SECRET = "incidental", "generated or installed", "in .gitignore", "secret"
+INCIDENTAL, BUILT, IGNORED = "incidental", "generated or installed", "in .gitignore"
 
 
 @dataclass(frozen=True)
@@ -65,22 +64,29 @@ def walk(root: str, written: Collection[str] = ()) -> Iterator[Entry]:
                 waiting.append((name, item.path, rules))
 
 
-def why_not_handed_in(entry: Entry) -> str:
+def secrets_of(entries: list[Entry]) -> secret_files.Secrets:
+    """The secrets among the entries of a walk, also those that .gitignore names."""
+    secrets, folders = secret_files.Secrets(), tuple[str, ...]()
+    for entry in entries:
+        if not entry.is_wanted and (
+            entry.name.startswith(folders) or secret_files.has_secret_name(entry.name)
+        ):
+            secrets.learn_file(entry.name, entry.path)
+            folders += (entry.name,) if entry.name.endswith("/") else ()
+    return secrets
+
+
+def why_not_handed_in(entry: Entry, secrets: secret_files.Secrets) -> str:
     """Like `why_not`, but it also looks for secrets, and into a file. The submission may well use a secret."""
     if entry.why_not or entry.is_wanted:
         return entry.why_not
-    if ignore_rules.ignores(SECRET_NAMES, entry.name):
-        return SECRET
+    if secret_files.has_secret_name(entry.name):
+        return secret_files.SECRET
     if os.path.islink(entry.path) or entry.name.endswith("/"):
         return ""
     if not os.path.isfile(entry.path):
         return INCIDENTAL
-    head = scripts.head(entry.path)
-    if head.startswith(COMPILED):
-        return BUILT
-    found = SECRET_TEXT.search(head)
-    line = found and head.count(b"\n", 0, found.start()) + 1
-    return f"{SECRET}: line {line} has a key or a token" if found else ""
+    return BUILT if scripts.head(entry.path, 4).startswith(COMPILED) else secrets.why_not(entry.path)
 
 
 def _by_name(name: str, path: str) -> str:
@@ -104,12 +110,3 @@ BUILT_NAMES = _rules("*.class *.o *.log node_modules/ .gradle/ *.dSYM/")
 FOLDER_MARKS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "CMakeCache.txt")
 # ELF, and Mach-O for one architecture. A Java class begins like Mach-O for several.
 COMPILED = (scripts.ELF_MARK, b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
-SECRET_NAMES = _rules(
-    """.env .env.* !.env.example *.env .envrc .ssh/ .gnupg/ .aws/ .azure/ .kube/ .docker/ .netrc .git-credentials
-    .npmrc .pypirc .*_history credentials.json *.p12 *.pfx *.ppk *.kdbx"""
-)
-# A private key in PEM, and the tokens of GitHub, GitLab, AWS and of the services whose keys begin with `sk-`.
-SECRET_TEXT = re.compile(
-    rb"-----BEGIN [A-Z ]*PRIVATE KEY[A-Z ]*-----"
-    rb"|\b(?:gh[pousr]_\w{36}|github_pat_\w{40}|glpat-[\w-]{20}|AKIA[A-Z2-7]{16}\b|sk-[\w-]{40})"
-)

@@ -15,6 +15,7 @@ from ovid_grader.judge.shrink import Shrinker
 from ovid_grader.lab import lab_model
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import DIED, FAULT, SENT, Violation
+from ovid_grader.sandbox import redaction
 from ovid_master.script import lab_file, labs
 from ovid_master.script.script import Command, read_through
 from ovid_master.system.text import clipped, encode, printable
@@ -98,7 +99,7 @@ class Failures:
         try:
             os.makedirs(self.folder, exist_ok=True)
             _write(f"{path}.input", case.script.splitlines())
-            _write(f"{path}.output", [lab_model.PROMISES_ONLY, *reason])
+            _write(f"{path}.output", [lab_model.PROMISES_ONLY, *map(redaction.text, reason)])
         except OSError as error:
             said = f"the script cannot be saved in {printable(self.folder)}: {error.strerror} (--failures)"
             return Kept([for_operator(SAVED, said)], shrunk, runs=len(lines_run))

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from ovid_grader.judge.cause import Cause
+from ovid_grader.sandbox import redaction
 
 # Why a submission was not built, or a run did not reach its end.
 BUILD_FAILED, LIMIT, KILLED, SILENCE = "build_failed", "limit", "killed", "silence"
@@ -59,6 +60,10 @@ class Finding:
     audience: Audience = Audience.STUDENT
     promise: str | None = None  # the name of a broken promise
     cause: Cause | None = field(default=None, compare=False)  # the data behind a finding of the kind CAUSE
+
+    def __post_init__(self) -> None:
+        # Every report, record and page takes its texts from here.
+        object.__setattr__(self, "text", redaction.text(self.text))
 
     @staticmethod
     def of_cause(cause: Cause) -> Finding:

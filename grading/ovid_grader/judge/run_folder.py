@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ovid_grader.judge import traces
 from ovid_grader.judge.findings import TRACE, Finding, for_operator
+from ovid_grader.sandbox import redaction
 from ovid_grader.sandbox.work_folder import remove_tree
 from ovid_master.system import trace_files
 from ovid_master.system.text import encode, printable
@@ -78,6 +79,7 @@ def create_parent(parent: str) -> str:
 
 
 def _take(files: str, folder: Path, test: str, command: str) -> None:
+    redaction.mask_files(files)
     if traces.has_trace(files) and (problem := traces.draw(files, str(folder / PAGE), test, command)):
         with open(folder / VERDICT, "ab") as file:
             has_log = os.path.exists(os.path.join(files, trace_files.LOG))

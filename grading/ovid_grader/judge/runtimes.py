@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ovid_grader.judge.submission import Submission
+from ovid_grader.sandbox import redaction
 from ovid_grader.sandbox.order import Limits
 
 SYSTEM_PATH = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"]
@@ -74,7 +75,8 @@ def describe(submission: Submission) -> dict[str, str]:
     ]
     answers = [line.partition(" ") for line in (_ask(submission, lines) if lines else None) or []]
     versions = {name: version[:200] for name, _, version in answers if name in names}
-    return {**versions, **{f"${name}": value for name, value in sorted(submission.variables().items())}}
+    variables = sorted(submission.variables().items())
+    return {**versions, **{f"${name}": redaction.recorded(name, value) for name, value in variables}}
 
 
 def _ask(submission: Submission, commands: Iterable[str]) -> list[str] | None:

@@ -1,7 +1,7 @@
 """The submission under test: found, copied to a private place, built once, and laid out afresh for each test.
 
 The folder that was handed in is only read. With namespaces or tracing it appears under its own path; without
-either it is copied to a folder whose neighbours are links to the real neighbours, so that relative paths still work.
+either it is copied to a folder beside links to those neighbours that it may see, so that relative paths still work.
 
 For `ovid test`, it is built where a host has it, in /tmp/node. Without namespaces, the hosts also have it at the path
 of the build.
@@ -26,7 +26,8 @@ from ovid_grader.judge.findings import BUILD_FAILED, Blame, Finding
 from ovid_grader.judge.go_cache import GoCache
 from ovid_grader.judge.verdict import limit_text
 from ovid_grader.lab.lab_files import Files
-from ovid_grader.sandbox import cgroups, concealment, container, environment, ovid_program
+from ovid_grader.sandbox import cgroups, concealment, container, environment, ovid_program, redaction
+from ovid_grader.sandbox.installations import is_in
 from ovid_grader.sandbox.isolation import Isolation, readable_by_others
 from ovid_grader.sandbox.order import HOSTS_FOLDER, MIB, NODE_FOLDER, Finished, Limits, Order
 from ovid_grader.sandbox.sandbox import Sandboxes
@@ -39,7 +40,6 @@ from ovid_master.system.costs import Costs
 from ovid_master.system.mounts import Surroundings
 from ovid_master.system.text import printable
 
-NEIGHBOURS_MAX = 500
 # The name of every tree that a sandbox starts in, and that of the servers' files beside a suite.
 NODE, SERVERS = os.path.basename(NODE_FOLDER), "upload"
 # The usual places of secrets in a home folder, which nothing in a sandbox needs.
@@ -120,10 +120,10 @@ class Submission:
         self.missing_compiler: str | None = None  # that the build has called, although it has not failed
         self._go_cache = ""  # the shared one, once a tree has links into it
         self.ovid = ovid_program.OvidProgram()
+        redaction.learn(self.kept_environment)
         variables = self.variables()
-        self.view = concealment.Concealment()
-        if self.isolation.side_by_side() or self.isolation.has_landlock():
-            self.view = concealment.plan(self.folder, self.hidden, variables, self.isolation.uid is not None)
+        self.view = concealment.plan(self.folder, self.hidden, variables, self.isolation.uid is not None)
+        self.view.open_up(self.shown)
         if self.may_use_ovid:
             self.ovid = ovid_program.show(self.isolation, self.work)
             # Hiding a link to the program, such as one on the PATH, would hide the program itself.
@@ -262,6 +262,8 @@ class Submission:
                 ):
                     os.symlink(path, os.path.join(os.path.dirname(source), os.path.basename(path)))
         order.network = network
+        if order.private and not order.surroundings and not order.shares_temporary:
+            self._trace_build(order)
         order.command = [os.path.join(order.folder, "build")]
         order.keep = self.built
         if self.cache:
@@ -280,6 +282,12 @@ class Submission:
             remove_tree(compiled)
         # The build may have changed the lab's files.
         self._supply(self.built)
+
+    def _trace_build(self, order: Order) -> None:
+        """Landlock cannot give a build a /tmp of its own, and the machine's may have other uploads."""
+        places = {path: path for path in (*order.needed, "/run/current-system")}
+        order.surroundings = Surroundings(order.private, [*order.hidden, "/run"], places).to_text()
+        order.stepper, order.network = self.stepper, True
 
     def run(
         self,
@@ -364,6 +372,9 @@ class Submission:
         if self.image_folder:
             order.environment["XDG_CACHE_HOME"] = self.image_folder
         order.command = [self.stepper, *arguments(temporary, order.output, traces)]
+        # Only the engine gives servers a /tmp of their own.
+        is_real_time = "maelstrom" in order.command[1:2] and "--virtual-time" not in order.command
+        order.shares_temporary |= is_real_time or "--on-linux" in order.command
         return self._run(order)
 
     def _master_folder(self) -> str:
@@ -434,6 +445,10 @@ class Submission:
                 f"{name}: missing; a submission needs executables named "
                 f"{', '.join([scripts.BUILD, *self._programs()])}{hint * bool(lacking)}"
             )
+        if not is_in(path, [tree, self.folder, *self.shown, *self.ovid.needed]) and self.view.hides(path):
+            raise BuildFailed(
+                f"{name}: it is a link to a file outside the submission; hand in the file itself"
+            )
         if not os.stat(path).st_mode & stat.S_IXUSR:
             if not scripts.is_within(path, self.work):
                 raise BuildFailed(f"{path}: not executable (chmod +x {name})")
@@ -453,7 +468,7 @@ class Submission:
             self.remarks.append(f"{name}: {remark}")
         if not self.may_use_ovid and scripts.calls_ovid(path) and OVID_REMARK not in self.remarks:
             self.remarks.append(OVID_REMARK)
-        is_alone = self.view.hidden and not self.shown and self.view.hides(os.path.dirname(self.folder))
+        is_alone = not self.shown and not concealment.is_example(self.folder)
         if is_alone and name not in self.supplied and scripts.leaves_its_folder(path):
             self.remarks.append(
                 f"{name}: refers to ../, but files outside the submission are hidden (--show exposes them)"
@@ -516,13 +531,13 @@ class Submission:
         """What all sandboxes of this submission have in common."""
         order = Order(self.isolation.mode, self.folder, tree, limits, {}, uid=self.isolation.uid)
         order.python = self.isolation.python
-        needed = [sys.prefix, sys.base_prefix, *self.ovid.needed, *self.view.shown, *self.shown]
+        order.shares_temporary = not self.stepper or bool(self.isolation.why_no_virtual_time)
+        needed = [*self.ovid.needed, *self.view.shown, *self.shown]
         needed += environment.library_folders()
+        needed += [] if self.isolation.side_by_side() else [self.folder]
         needed += [self.image_folder] if self.image_folder else []
         has_go_cache = os.path.isdir(os.path.join(tree, build_cache.GO))
         needed += [self._go_cache] if self._go_cache and has_go_cache else []
-        resolver = os.path.realpath("/etc/resolv.conf")
-        needed += [resolver] if resolver.startswith("/run/") else []
         order.hidden, order.needed = self._hidden(), [*needed, self.master, *self._copies.values()]
         if self.isolation.mode == "namespaces":
             order.environment = self._environment("/tmp/home", RUN_FOLDER, "/tmp")
@@ -554,7 +569,7 @@ class Submission:
         return [path for path in hidden if path not in self.shown]
 
     def _lay_out(self, order: Order, tree: str) -> None:
-        """Without namespaces: a folder of the test's own, with the submission among its neighbours."""
+        """Without namespaces: a folder of the test's own, with the submission and the neighbours that it may see."""
         # Without tracing, a test must have the path of the build, which may have stored it.
         is_unique = self.isolation.is_traced
         private = tempfile.mkdtemp(prefix="test-", dir=self.work) if is_unique else self.test_place
@@ -564,16 +579,14 @@ class Submission:
             os.chmod(folder, 0o755)
         name = os.path.basename(self.shown_folder)
         parent = os.path.dirname(self.folder)
-        hidden = {os.path.realpath(path) for path in self.hidden}
-        neighbours = sorted(os.listdir(parent)) if os.access(parent, os.R_OK) else []
+        shown = [path for path in (*self.view.shown, *self.shown) if path.startswith(f"{parent}/")]
+        neighbours = {os.path.relpath(path, parent).partition(os.sep)[0] for path in shown}
         own_names = {name, os.path.basename(self.folder)}
         if os.path.isdir(servers := os.path.join(os.path.dirname(tree), SERVERS)):
             copy_tree(servers, os.path.join(place, SERVERS), self.isolation.uid, [])
             own_names.add(SERVERS)
-        for neighbour in neighbours[:NEIGHBOURS_MAX]:
-            real = os.path.realpath(os.path.join(parent, neighbour))
-            if neighbour not in own_names and real not in hidden:
-                os.symlink(real, os.path.join(place, neighbour))
+        for neighbour in sorted(neighbours - own_names):
+            os.symlink(os.path.join(parent, neighbour), os.path.join(place, neighbour))
         for path in self.shown:
             # A lab's wrong submissions run its reference solution, two folders up.
             home, folder = os.path.split(path)

@@ -13,6 +13,7 @@ import threading
 from dataclasses import dataclass, field
 
 from ovid_grader.judge.findings import TRACE, Finding, for_operator
+from ovid_grader.sandbox import redaction
 from ovid_master.system import own_program, trace_files
 from ovid_master.trace import capture
 
@@ -57,6 +58,7 @@ class Traces:
         kept = page.removesuffix(".html")
         shutil.rmtree(kept, ignore_errors=True)
         shutil.copytree(traces, kept)
+        redaction.mask_files(kept)
         first = f"ovid trace convert {kept} && " if _has_capture(kept) else ""
         return f"trace: {problem}; to render it: {first}ovid trace html {kept} -o {page}"
 
@@ -83,6 +85,7 @@ def draw(traces: str, page: str, title: str, replay: str = "") -> str | None:
         return "the ovid program was not found (master/build builds it)"
     arguments = ["trace", "html", traces, "-o", page, "--title", title]
     arguments += [f"--replay-command={replay}"] if replay else []
+    redaction.mask_files(traces)
     problem = convert(traces) or own_program.run_tool(arguments)
     return problem and f"rendering failed: {problem}"
 

@@ -36,6 +36,7 @@ from ovid_grader.judge.findings import (
 from ovid_grader.judge.run import CORRECT, NOT_RUN, WRONG, Result
 from ovid_grader.lab.lab_model import is_generated
 from ovid_grader.report import hidden_tests
+from ovid_grader.sandbox import redaction
 from ovid_master.system.text import printable
 
 OUTPUT_CHARACTERS_MAX = 20_000
@@ -384,7 +385,7 @@ def _junit_body(summary: Summary, result: Result) -> list[str]:
         message = quoteattr(clean(render(result.findings).partition("\n")[0]))
         return [
             f'<failure message={message} type="wrong">{escape(output)}</failure>',
-            f"<system-out>{escape(clean(result.came))}</system-out>",
+            f"<system-out>{escape(clean(redaction.text(result.came)))}</system-out>",
         ]
     if result.verdict == NOT_RUN:
         if summary.build_failed:
@@ -467,7 +468,7 @@ def json_report(summary: Summary) -> str:
                     "explanation": clean(render(result.findings)),
                     "findings": _findings(result.findings),
                     "cause": _cause(result.findings),
-                    "output": clean(result.came),
+                    "output": clean(redaction.text(result.came)),
                     "checks": {**asdict(result.checks), "cause": clean(result.checks.cause)},
                     "failed_run": _failed_run(result),
                 }
@@ -489,7 +490,7 @@ def _failed_run(result: Result) -> dict[str, object] | None:
 def _cause(findings: list[Finding]) -> object:
     """Bytes that were not UTF-8 are lone surrogates in its texts."""
     cause = next((asdict(finding.cause) for finding in findings if finding.cause), None)
-    return json.loads(json.dumps(cause, ensure_ascii=False).encode(errors="replace"))
+    return json.loads(json.dumps(redaction.texts(cause), ensure_ascii=False).encode(errors="replace"))
 
 
 def _findings(findings: list[Finding]) -> list[dict[str, object]]:

@@ -1,51 +1,53 @@
-"""Keeps ovid's own solutions and the expected outputs out of a sandbox, wherever their copies are.
+"""Decides what a sandbox shows of the machine: the operating system and the toolchains, and nothing else.
 
-A disk cannot be searched for every checkout, cache and autograder. So the places where people keep files look empty,
-and only what a submission needs is shown again: toolchains, and its neighbours after they have been searched.
+A disk cannot be searched for every upload, gradebook and solution, so this is an allow-list. It is expressed as the
+paths to hide, because covering a system folder and showing its parts again would have the tracer rewrite every path.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import glob
 import os
 import re
-import zipfile
-from collections import deque
-from collections.abc import Iterable
+import sys
 from dataclasses import dataclass, field
 
+from ovid_grader.sandbox.installations import CODE, Installations, is_in
 from ovid_grader.sandbox.isolation import readable_by_others
 from ovid_master import CHECKOUT
 from ovid_master.system import own_program
 
-PERSONAL = ("/home", "/root", "/mnt", "/media", "/srv")
-# These hold programs that submissions need, or the sandbox has its own.
-SYSTEM = re.compile(r"|bin|dev|etc|gnu|lib|lib64|nix|opt|proc|run|sbin|snap|sys|tmp|usr|var")
+# The folders in which the system's entries lie among others, with the names of the former.
+MIXED = {
+    "/": re.compile(rf"{CODE.pattern}|dev|etc|gnu|nix|proc|run|snap|sys|tmp|usr|var"),
+    "/usr": re.compile(rf"{CODE.pattern}|etc|games|local|share|ssl"),
+    "/usr/local": re.compile(rf"{CODE.pattern}|etc|games|share|ssl"),
+    "/var": re.compile(r"tmp"),
+}
+# Where distributions keep the packages of Ruby, Haskell and OCaml, snaps, and certificates.
+IN_VAR = (
+    "/var/lib/gems",
+    "/var/lib/ghc",
+    "/var/lib/ocaml",
+    "/var/lib/snapd/snap",
+    "/var/lib/ca-certificates",
+)
+# The sandbox has its own.
 PRIVATE = ("/tmp", "/var/tmp", "/dev", "/run")
-# Where installers put ovid, relative to the parent of a folder on the PATH.
+# Where installers put ovid, relative to a toolchain's folder or to the one above.
 INSTALLED = (
     "lib/python*/*-packages/ovid",
     "versions/*/lib/python*/site-packages/ovid",
+    "envs/*/lib/python*/site-packages/ovid",
     "pipx/venvs/ovid*",
     "share/pipx/venvs/ovid*",
     "share/uv/tools/ovid*",
     "git/*/ovid-*",
     "registry/*/*/ovid-*",
 )
-# A folder with one of these is a lab, a checkout, a repository's history or an unpacked autograder.
-MARKERS = {
-    "lab.json",
-    "challenges.json",
-    "system.toml",
-    "run_autograder",
-    "killall.sh",
-    "packed-refs",
-    "HEAD",
-}
-PACKAGES = (".whl", ".deb", ".crate", ".tar.gz", ".zip")
-ENTRIES_MAX, FINDS_MAX = 20_000, 200
-LINKS_MAX = 40  # in a chain of symbolic links, as in Linux
+EXAMPLES = os.path.join(CHECKOUT, "examples", "submissions")
 
 
 @dataclass
@@ -57,11 +59,21 @@ class Concealment:
 
     def hides(self, path: str) -> bool:
         """Whether `path` is out of sight."""
-        depth = [
-            max((len(each) for each in paths if _is_in(path, [each])), default=0)
-            for paths in (self.hidden, self.shown)
-        ]
-        return _is_in(path, PRIVATE) or 0 < depth[0] >= depth[1]
+        hidden, shown = (
+            max((len(each) for each in paths if is_in(path, [each])), default=0)
+            for paths in ([*self.hidden, *PRIVATE], self.shown)
+        )
+        return 0 < hidden >= shown
+
+    def show(self, paths: set[str]) -> None:
+        """Adds those that are out of sight."""
+        for path in sorted(paths):
+            if self.hides(path):
+                self.shown.append(path)
+
+    def open_up(self, paths: list[str]) -> None:
+        """Lets `--show /var` show the folders in /var, which are hidden one by one."""
+        self.hidden = [it for it in self.hidden if not (os.path.dirname(it) in MIXED and is_in(it, paths))]
 
 
 def plan(
@@ -70,23 +82,54 @@ def plan(
     """The view for a submission that gets `environment`. `secrets` are the known places of tests and solutions."""
     home = os.path.realpath(os.path.expanduser("~"))
     cache = os.path.realpath(os.path.join(os.environ.get("XDG_CACHE_HOME") or f"{home}/.cache", "ovid"))
-    programs = ovid_programs()
-    places = [home, os.getcwd(), CHECKOUT, submission, cache, *secrets, *map(os.path.realpath, programs)]
-    tops = {f"/{top}" for place in places if not SYSTEM.fullmatch(top := place.split("/")[1])}
-    covered = sorted({*PERSONAL, *tops, CHECKOUT, cache, *([home] if home.count("/") > 1 else [])})
-    result = Concealment([*covered, *programs, *map(os.path.realpath, programs)])
-    result.hidden += [folder for folder in map(os.path.dirname, programs) if _is_build_folder(folder)]
-    toolchains = _toolchains(environment, [*covered, os.getcwd(), submission])
-    # A wheel installs the labs beside the program, and its virtual environment need not be on the PATH.
-    prefixes = [os.path.dirname(os.path.dirname(os.path.realpath(program))) for program in programs]
-    for root in dict.fromkeys([*toolchains, *prefixes]):
-        result.hidden += [path for each in INSTALLED for path in glob.glob(f"{glob.escape(root)}/{each}")]
-    for root in toolchains:
-        is_reachable = not is_other_user or readable_by_others(root)
-        if _is_in(root, covered) and is_reachable and not _is_in(root, [CHECKOUT]):
-            result.shown.append(root)
-    _search_course_folders(result, submission, covered)
+    # ~/.local looks like an installation, but its `share` has the desktop's trash and key rings.
+    places = [home, f"{home}/.local/share", os.getcwd(), submission]
+    # The result of `course_folder` may have a toolchain, like any other folder of a course.
+    wide = list(filter(_is_below_system_folder, secrets))
+    installations = Installations([*places, *wide], [path for path in secrets if path not in wide])
+    toolchains = {
+        path
+        for path in installations.of_environment(environment)
+        if not is_in(path, [CHECKOUT, *PRIVATE]) and (not is_other_user or readable_by_others(path))
+    }
+    # The master runs on this Python, so it is shown wherever it is.
+    for prefix in {sys.prefix, sys.base_prefix, *map(os.path.realpath, (sys.prefix, sys.base_prefix))}:
+        needed = (os.path.join(prefix, name) for name in ("bin", "lib", "lib64"))
+        toolchains.update(installations.of_prefix(prefix), filter(os.path.exists, needed))
+
+    others = _other_entries()
+    courses = {course_folder(place) for place in (home, submission)}
+    # A shell may be anywhere, and hiding one of the system's own folders would break every program.
+    if "/share/" in os.getcwd():
+        courses.add(course_folder(os.getcwd()))
+    courses = {path for path in courses if path != submission and _is_below_system_folder(path)}
+    result = Concealment([*others, *sorted(courses), CHECKOUT, cache])
+    # A toolchain such as /usr/local/go is simply not hidden.
+    result.hidden = [path for path in result.hidden if path not in toolchains.intersection(others)]
+    result.hidden += [path for path in secrets if not result.hides(path) or is_in(path, toolchains)]
+    system = [*_system_folders(), os.path.realpath("/etc/resolv.conf")]
+    result.show({*toolchains, *filter(os.path.exists, [*IN_VAR, *system])})
+    result.hidden += _copies_of_ovid(toolchains)
+    if is_example(submission):
+        result.shown.append(os.path.join(EXAMPLES, "correct"))  # The others are variations of it.
     return result
+
+
+def is_example(submission: str) -> bool:
+    """Whether it is one of the checkout's submissions for testing the grader."""
+    return os.path.dirname(submission) == EXAMPLES
+
+
+def course_folder(path: str) -> str:
+    """What to hide for one of a course's paths: /usr/share/cs1 for /usr/share/cs1/lab, or else the path itself."""
+    real = os.path.realpath(path)
+    # Around a package, such as ovid with its labs, are other packages.
+    if is_in(real, [CHECKOUT]) or re.search(r"-packages/|/node_modules/", real):
+        return real
+    for folder in _system_folders():
+        if real.startswith(f"{folder}/"):
+            return os.path.join(folder, os.path.relpath(real, folder).partition(os.sep)[0])
+    return real
 
 
 def ovid_programs() -> list[str]:
@@ -96,86 +139,42 @@ def ovid_programs() -> list[str]:
     return [os.path.abspath(path) for path in paths if os.path.isfile(path)]
 
 
-def _is_build_folder(folder: str) -> bool:
-    """Cargo keeps a second link to each program below its folder, at a path that depends on its version."""
-    return os.path.isfile(os.path.join(folder, ".cargo-lock"))
-
-
-def _toolchains(environment: dict[str, str], too_wide: list[str]) -> list[str]:
-    """The installations that the environment's paths lead to, also through symbolic links."""
-    paths = [
-        part for value in environment.values() for part in value.split(os.pathsep) if part.startswith("/")
-    ]
-    for folder in {os.path.realpath(it) for it in environment["PATH"].split(os.pathsep) if it}:
-        with contextlib.suppress(OSError), os.scandir(folder) as entries:
-            links = [entry.path for entry in entries if entry.is_symlink() and entry.name != "ovid"]
-            paths += map(os.path.realpath, {_folder_of_target(link) for link in links})
-    roots = set()
-    for path in filter(os.path.exists, {*map(os.path.normpath, paths), *map(os.path.realpath, paths)}):
-        parent = os.path.dirname(path)
-        choices = [parent, path] if os.path.basename(path) in ("bin", "sbin", "shims") else [path]
-        narrow = [each for each in choices if not any(_is_in(wide, [each]) for wide in too_wide)]
-        roots.update(narrow[:1])
-    return sorted(roots)
-
-
-def _folder_of_target(link: str) -> str:
-    """The folder is not resolved, because hundreds of links lead to the same few."""
-    with contextlib.suppress(OSError):
-        for _ in range(LINKS_MAX):
-            link = os.path.join(os.path.dirname(link), os.readlink(link))
-    return os.path.dirname(os.path.realpath(link) if link.endswith(("/", ".")) else link)
-
-
-def _search_course_folders(result: Concealment, submission: str, covered: list[str]) -> None:
-    """Shows the submission's neighbours without the course's files, and searches a working folder that is visible."""
-    parent = os.path.dirname(submission)
-    if _is_in(parent, [CHECKOUT]):
-        if parent == os.path.join(CHECKOUT, "examples", "submissions"):  # They share files.
-            result.shown.append(parent)
-    elif not _is_in(parent, PRIVATE) and parent not in covered:
-        result.shown += [parent] if _is_in(parent, covered) else []
-        result.hidden += _course_files(parent, submission)
-    if not _is_in(os.getcwd(), [*covered, *PRIVATE, submission]):
-        result.hidden += _course_files(os.getcwd(), submission)
-
-
-def _course_files(root: str, submission: str) -> list[str]:
-    """The labs, tests, checkouts and autograders below `root`; `root` itself if it is too large to search."""
-    if SYSTEM.fullmatch(root.strip("/")):
-        return []
-    found: list[str] = []
-    waiting, budget = deque([root]), ENTRIES_MAX
-    while waiting:
-        folder = waiting.popleft()
-        with contextlib.suppress(OSError), os.scandir(folder) as listing:
-            entries = list(listing)
-            names = {entry.name for entry in entries}
-            budget -= len(entries)
-            if names & MARKERS or any(
-                f"{name[:-6]}.output" in names for name in names if name.endswith(".input")
-            ):
-                found.append(folder)
-                continue
-            for entry in entries:
-                if entry.is_dir(follow_symlinks=False):
-                    waiting += [] if entry.path == submission else [entry.path]
-                elif entry.is_file(follow_symlinks=False) and _is_course_file(entry.path):
-                    found.append(entry.path)
-        if budget < 0 or len(found) > FINDS_MAX:
-            return [root]
+def _entries() -> list[tuple[str, bool]]:
+    """The entries of the mixed folders, and whether each is the system's."""
+    found = []
+    for folder, names in MIXED.items():
+        with contextlib.suppress(OSError):
+            found += [
+                (os.path.join(folder, it), bool(names.fullmatch(it))) for it in sorted(os.listdir(folder))
+            ]
     return found
 
 
-def _is_course_file(path: str) -> bool:
-    name = os.path.basename(path)
-    if name == own_program.PROGRAM or (name.startswith(own_program.PROGRAM) and name.endswith(PACKAGES)):
-        return True
-    if name.lower().endswith(".zip"):
-        with contextlib.suppress(OSError, ValueError, zipfile.BadZipFile), zipfile.ZipFile(path) as archive:
-            return any(each.endswith(("run_autograder", ".output")) for each in archive.namelist())
-    return False
+def _other_entries() -> list[str]:
+    """What a link leads to is judged under its own name."""
+    paths = (path for path, is_system in _entries() if not is_system and not os.path.islink(path))
+    return list(map(os.path.realpath, paths))
 
 
-def _is_in(path: str, folders: Iterable[str]) -> bool:
-    return any(os.path.join(path, "").startswith(os.path.join(folder, "")) for folder in folders)
+@functools.cache
+def _system_folders() -> list[str]:
+    """The real paths of those that a sandbox has from the machine, with all that they contain."""
+    special = {*MIXED, *PRIVATE, "/proc", "/sys"}
+    return [os.path.realpath(path) for path, is_system in _entries() if is_system and path not in special]
+
+
+def _is_below_system_folder(path: str) -> bool:
+    return os.path.dirname(path) in _system_folders()
+
+
+def _copies_of_ovid(toolchains: set[str]) -> list[str]:
+    """The program and its packages contain the solutions of the included labs."""
+    programs = ovid_programs()
+    found = [*programs, *map(os.path.realpath, programs)]
+    # Cargo keeps a second link to each program below its folder, at a path that depends on its version.
+    found += [it for it in map(os.path.dirname, programs) if os.path.isfile(os.path.join(it, ".cargo-lock"))]
+    # A wheel installs the labs beside the program, and its virtual environment need not be on the PATH.
+    prefixes = {os.path.dirname(os.path.dirname(os.path.realpath(program))) for program in programs}
+    for root in sorted({*prefixes, *toolchains, *map(os.path.dirname, toolchains)}):
+        found += [path for each in INSTALLED for path in glob.glob(f"{glob.escape(root)}/{each}")]
+    return found

@@ -17,6 +17,8 @@ from collections.abc import Iterable
 FIXED = {"LANG": "C.UTF-8", "TZ": "UTC"}
 OF_RUNTIMES = ("PATH", "JAVA_HOME", "GOROOT", "GO111MODULE", "DOTNET_ROOT", "RUSTUP_TOOLCHAIN", "NODE_PATH")
 LIBRARY_PATH = "LD_LIBRARY_PATH"
+# The values of these are never secrets.
+PUBLIC = {*FIXED, *OF_RUNTIMES, LIBRARY_PATH, "RUSTUP_HOME", "OVID_BIN", "OVID_SERVER_FLAGS"}
 
 
 def for_submission(named: Iterable[str]) -> dict[str, str]:

@@ -232,9 +232,9 @@ def _ruleset(order: Order) -> landlock.Ruleset | None:
     if order.mode != "processes" or not order.hidden or not landlock.version():
         return None
     program = os.path.realpath(order.stepper or "/")
-    hidden = [path for path in order.hidden if os.path.realpath(path) != program]
+    hidden = [path for path in (*order.hidden, *hosts.TEMPORARY, "/run") if os.path.realpath(path) != program]
     shared = hosts.TEMPORARY if order.shares_temporary and not order.surroundings else []
-    return landlock.Ruleset(hidden, [*order.needed, program], [order.private, *shared])
+    return landlock.Ruleset(hidden, [*order.needed, program, "/run/current-system"], [order.private, *shared])
 
 
 def _lower_identity(order: Order) -> None:
@@ -289,15 +289,25 @@ def _program(order: Order) -> str:
     return path
 
 
+def _traced_host(order: Order) -> TracedHost:
+    surroundings, temporary = Surroundings.from_text(order.surroundings), order.environment["TMPDIR"]
+    # The build of a suite has its folder and its TMPDIR in one mount, so that it can rename between them.
+    is_joined = surroundings.folder == order.private
+    home = Path(temporary, "ovid-hosts", "all")
+    files = Files(Path(order.private if is_joined else order.folder), home, surroundings, is_copy=False)
+    network = None if order.network else home / "network"
+    host = TracedHost(order.stepper_descriptor, files.folder, files, network)
+    if is_joined:
+        host.directory, host.environment["TMPDIR"] = Path(order.folder), temporary
+    return host
+
+
 def _run(order: Order) -> int:
     if order.trial:
         trials.run(order.trial)
         return 0
     if order.command and order.surroundings:
-        home = Path(order.environment["TMPDIR"], "ovid-hosts", "all")
-        files = Files(Path(order.folder), home, Surroundings.from_text(order.surroundings), is_copy=False)
-        network = None if order.network else home / "network"
-        TracedHost(order.stepper_descriptor, files.folder, files, network).become(order.command)
+        _traced_host(order).become(order.command)
     if order.command:
         for descriptor in order.console_descriptors:
             os.set_inheritable(descriptor, True)

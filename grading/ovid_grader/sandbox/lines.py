@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ovid_grader.sandbox import redaction
 from ovid_master.system.text import printable
 
 LINE_BYTES_MAX = 4096
@@ -23,6 +24,6 @@ class Lines:
             lines.append(self._unended)
             self._unended = b""
         for line in lines:
-            text = printable(line[:LINE_BYTES_MAX].decode("utf-8", "replace")).strip()
+            text = printable(redaction.text(line[:LINE_BYTES_MAX].decode("utf-8", "replace"))).strip()
             if text:
                 self._on_line(text)

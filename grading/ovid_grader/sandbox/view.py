@@ -1,9 +1,8 @@
 """What a submission sees of the file system inside its own mount namespace.
 
-The machine's files are there, read-only, because a submission may need any compiler or runtime. Its own folder is
-writable: an overlay whose changes vanish, or a copy where there are no overlays. Expected outputs, the grader, the
-reports and the usual places of secrets look empty. /tmp, /dev, /run and /proc are private. Everything writable is one
-file system in memory of a limited size.
+The system and the toolchains are there, read-only, and all else looks empty; see `concealment`. Its own folder is
+writable: an overlay whose changes vanish, or a copy where there are no overlays. /tmp, /dev, /run and /proc are
+private. Everything writable is one file system in memory of a limited size.
 
 A regular user can mount an overlay only from Linux 5.11.
 """
@@ -177,7 +176,9 @@ class View:
             linux.mount("/dev/null", path, "", linux.MS_BIND)
 
     def _cover(self, path: str) -> None:
-        linux.mount("ovid", path, "tmpfs", linux.MS_NOSUID | linux.MS_NODEV, "size=1m,nr_inodes=500,mode=755")
+        linux.mount(
+            "ovid", path, "tmpfs", linux.MS_NOSUID | linux.MS_NODEV, "size=1m,nr_inodes=5000,mode=755"
+        )
         self.covers.add(os.stat(path).st_dev)
         self.cover_paths.append(path)
 

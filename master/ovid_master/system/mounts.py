@@ -112,7 +112,8 @@ class Files:
         if not landlock.version():
             return None
         mounts = self.mounts.values()
-        hidden = [mount.shown for mount in mounts if mount.shown != mount.real]
+        # A link that is shown, such as a virtual environment's lib64, must not hide its target.
+        hidden = [it.shown for it in mounts if it.shown != it.real and os.path.realpath(it.shown) != it.real]
         readable = [mount.real for mount in mounts if not mount.is_writable]
         writable = [mount.real for mount in mounts if mount.is_writable and mount.real != "/dev"]
         return landlock.Ruleset(hidden, readable, [*writable, str(self.temporary)])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import codecs
 import unicodedata
-from typing import IO
+from typing import IO, AnyStr
 
 # The encoding for each byte order mark. If one mark begins with another, the longer one comes first.
 MARKS = {
@@ -100,7 +100,7 @@ def printable(text: str, keep: str = "") -> str:
     return "".join(each if each in keep or _is_harmless(each) else escaped(each) for each in text)
 
 
-def common_length(text: str, other: str) -> int:
+def common_length(text: AnyStr, other: AnyStr) -> int:
     """The length of the common prefix."""
     differences = (place for place, (one, two) in enumerate(zip(text, other)) if one != two)
     return next(differences, min(len(text), len(other)))

@@ -175,7 +175,7 @@ class Concealment(WithProbes):
                 "handout/tests/a.output",
             )
         ]
-        self.library = self.write("lib/gson.jar")
+        self.secrets.append(self.write("lib/gson.jar"))
         with zipfile.ZipFile(self.course / "upload.zip", "w") as archive:
             archive.writestr("run_autograder", "")
         self.secrets += [
@@ -197,13 +197,12 @@ class Concealment(WithProbes):
         return str(path)
 
     def check_visible(self, visible, *words):
-        paths = [*self.secrets, self.library]
-        steps = f"0 show [path for path in {paths} if os.path.isfile(path)] -> {visible}"
+        steps = f"0 show [path for path in {self.secrets} if os.path.isfile(path)] -> {visible}"
         done = self.grade_steps(steps, *words, env=self.environment)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
-    def test_only_harmless_neighbours_are_visible(self):
-        self.check_visible([self.library])
+    def test_no_neighbour_is_visible(self):
+        self.check_visible([])
         done = self.grade_steps("0 show os.environ['OVID_BIN'] -> KeyError", env=self.environment)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
@@ -237,10 +236,10 @@ class Concealment(WithProbes):
         self.secrets += [self.write("home/notes"), compiler, f"{home}/.local/go/bin/go"]
         path = f"{home}/.local/bin:{home}/.local/go/bin:{self.environment['PATH']}"
         self.environment.update(HOME=str(home), PATH=path)
-        self.check_visible([*self.secrets[-2:], self.library])
+        self.check_visible(self.secrets[-2:])
 
     def test_show_makes_an_exception(self):
-        self.check_visible([self.secrets[3], self.library], "--show", self.course / "old" / "ovid")
+        self.check_visible([self.secrets[3]], "--show", self.course / "old" / "ovid")
 
     def test_a_labs_own_solution_can_call_ovid(self):
         self.submission = Path(shutil.copytree(self.submission, self.lab / "solution"))

@@ -1,19 +1,27 @@
 """--pack: what the upload contains, and what it is worth."""
 
+import base64
 import csv
+import gzip
+import io
 import os
 import random
+import re
+import signal
 import subprocess
 import sys
+import tarfile
 import zipfile
+from pathlib import Path
 from unittest import mock
 
 import packages  # noqa: F401
 from echo_lab import write
-from grading_support import GRADER, SCRIPTS, SERVE, WithFolder, write_submission
+from grading_support import GRADER, PATIENCE_SECONDS, SCRIPTS, SERVE, WithFolder, wait_for, write_submission
 from systems import OVID
 
 from grader.test_student_runs import WithHandout
+from ovid_grader.commands import pack
 from ovid_grader.intake import working_folder
 
 OWN = {"build", "process", "stopall", "server.py", "handout.json"}
@@ -115,6 +123,114 @@ class Pack(WithHandout):
         write(self.mine / "tests", {"points.json": '{"visibility": {"secret": "hidden"}}'})
         self.assertIn("gets 1 of 3 points", self.grade("--pack"))
         self.assertNotIn("secret", self.ran)
+
+    def test_ctrl_c_ends_the_packing_at_once_with_one_line(self):
+        write(self.mine, {"upload.zip": "earlier"})
+        (self.folder / "tmp").mkdir()
+        with open(self.mine / "data.bin", "wb") as file:
+            file.write(os.urandom(1 << 20))
+            file.truncate(150 << 20)
+        variables = {**os.environ, "OVID_BIN": OVID, "TMPDIR": str(self.folder / "tmp")}
+        with self.started(GRADER, ".", "--pack", cwd=self.mine, env=variables) as grader:
+            written = lambda: sum(it.stat().st_size for it in self.folder.glob("tmp/*/upload.zip"))  # noqa: E731
+            self.assertTrue(wait_for(lambda: written() > 1 << 19, PATIENCE_SECONDS))
+            kib = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{grader.pid}/status").read_text())[1]
+            grader.send_signal(signal.SIGINT)
+            said = grader.communicate()[1]
+        self.assertLess(int(kib), 100 << 10)
+        self.assertEqual(
+            (grader.returncode, said.splitlines()[-1]), (130, "grading was interrupted by SIGINT")
+        )
+        self.assertNotIn("Traceback", said)
+        self.assertEqual((self.mine / "upload.zip").read_text(), "earlier")
+        self.assertEqual(list(self.folder.glob("tmp/*")), [])
+
+    def test_ctrl_c_during_the_imports_gives_one_line(self):
+        hook = "lambda event, words: event == 'import' and words[0] == 'ovid_grader.judge' and signal.raise_signal(2)"
+        code = f"import runpy, signal, sys; sys.addaudithook({hook}); runpy.run_path('{GRADER}', None, '__main__')"
+        with self.started("-c", code, "--list") as grader:
+            said = grader.communicate()[1]
+        self.assertEqual((grader.returncode, said), (130, "grading was interrupted by SIGINT\n"))
+
+    @staticmethod
+    def started(*words, **options):
+        """A shell's background job ignores SIGINT, and so would the grader."""
+        command = ["env", "--default-signal=INT", sys.executable, *words]
+        return subprocess.Popen(
+            command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, **options
+        )
+
+
+def zipped(files):
+    data = io.BytesIO()
+    with zipfile.ZipFile(data, "w", zipfile.ZIP_DEFLATED) as archive:
+        for name, content in files.items():
+            archive.writestr(name, content)
+    return data.getvalue()
+
+
+def tarred(name, content):
+    data, info = io.BytesIO(), tarfile.TarInfo(name)
+    info.size = len(content)
+    with tarfile.open(fileobj=data, mode="w:gz") as archive:
+        archive.addfile(info, io.BytesIO(content))
+    return data.getvalue()
+
+
+class Secrets(WithFolder):
+    TEXT = "# Für mich\nPORT=8080\nHOST=localhost\nAPI_TOKEN='plum+4471/x'\nPASSWORD=quince\nDB_PASSWORD=postgres\n"
+
+    def reasons(self, files):
+        for name, data in files.items():
+            (self.tests / name).parent.mkdir(exist_ok=True)
+            (self.tests / name).write_bytes(data.encode() if isinstance(data, str) else data)
+        own, left_out = pack._sorted_out(str(self.tests), set())
+        return {entry.name for entry in own}, {name: why for why in left_out for name in left_out[why]}
+
+    def test_copies_stay_out_under_any_name_and_in_any_encoding(self):
+        text, token = self.TEXT, f"ghp_{'b' * 36}"
+        copies = {
+            **dict.fromkeys([".env copy", ".env (1)", ".env - Kopie", "Copy of .env", ".netrc.bak"], "OLD=1"),
+            "notes.txt": text,
+            "windows.txt": text.replace("\n", "\r\n").encode("cp1252"),
+            "wide.txt": text.encode("utf-16"),
+            "coded.yaml": b"data: |\n" + base64.encodebytes(b"a" * 14 + text.encode()),
+            "client.py": "URL = 'http://a/?t=plum%2B4471%2Fx'",
+            "edited.txt": "PASSWORD = quince",
+            "hosts.txt": "Host mine",
+            "wide-token.txt": token.encode("utf-16-be"),
+            "late-token.txt": " " * ((2 << 20) - 9) + token,
+            "old.txt.gz": gzip.compress(text.encode()),
+            "by-name.zip": zipped({"lab/.env": "OTHER=1"}),
+            "by-folder.zip": zipped({".aws/config": ""}),
+            "nested.dat": zipped({"inner": tarred("settings", text.encode("utf-16"))}),
+            "closed.7z": b"7z\xbc\xaf\x27\x1c",
+            "damaged.zip": zipped({"a": text})[:-30],
+        }
+        secrets = {".env": text, ".ssh/config": "Host mine\n", ".gitignore": ".env\n"}
+        own, left_out = self.reasons({**secrets, **copies})
+        self.assertEqual(own, {".gitignore"})
+        self.assertEqual(left_out["wide.txt"], "secret: a copy of .env")
+        self.assertEqual(left_out["client.py"], "secret: it has a value from .env")
+        self.assertEqual(left_out["by-name.zip"], "secret: it contains lab/.env")
+        self.assertEqual(left_out["closed.7z"], "an archive that cannot be checked for secrets")
+
+    def test_files_that_only_resemble_a_secret_are_packed(self):
+        template = "PORT=9000\nAPI_KEY=your-key-goes-here-1\n"
+        files = {
+            "empty.py": "",
+            ".env.example": template,
+            "environment.py": "# quince\nPORT=8080\nHOST=localhost\nos.environ['API_TOKEN']\n",
+            "compose.yaml": "- DB_PASSWORD=postgres",
+            "tls.jar": zipped({"Pem.class": "-----BEGIN " + "PRIVATE KEY-----\0\1", "keys/.envelope": ""}),
+            "words.gz": gzip.compress(b"one two"),
+        }
+        own, _ = self.reasons({**files, ".env": self.TEXT, ".env.local": template, ".envrc": ""})
+        self.assertEqual(own, set(files))
+
+    def test_a_secret_that_is_kept_by_name_keeps_its_copies(self):
+        files = {".env": self.TEXT, "notes.txt": self.TEXT, ".gitignore": "!.env\n"}
+        self.assertEqual(self.reasons(files), (set(files), {}))
 
 
 class Gitignore(WithFolder):

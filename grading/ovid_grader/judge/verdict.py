@@ -217,7 +217,9 @@ def _error_of_master(outcome: Outcome, record: Record, is_virtual: bool) -> str 
     is_signal = status is None or status < 0 or status > SIGNAL_STATUS
     if is_signal and record.commands and not has_crashed(outcome, is_virtual):
         return None
-    return f"it got signal {-status}" if status and status < 0 else f"it exited with status {status}"
+    if status is not None and status < 0:
+        return f"it was killed by signal {-status}"
+    return f"it exited with status {status} before the end of the script"
 
 
 def is_wrong_so_far(expected: str, came: str, record: Record, difference: Finding | None) -> bool:

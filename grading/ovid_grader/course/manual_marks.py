@@ -6,9 +6,10 @@ is left of the gradebook's maximum. An item without one is a bonus or a deductio
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass, field, replace
 
-from ovid_grader.course.student_names import named
+from ovid_grader.course.student_names import Names
 from ovid_grader.intake import marks_file, students
 from ovid_grader.intake.marks_file import Given, Mark
 from ovid_grader.intake.students import Student
@@ -65,13 +66,13 @@ def read(path: str, everyone: list[Student]) -> Marks:
                     f"{row.place}: an earlier row gives {first.item} the maximum {first.maximum:g}"
                 )
     rows = [row for row in rows if row.mark.points is not None or row.mark.comment]
-    owners = {
-        pair: _owners(row, everyone) for pair, row in {(it.student, it.team): it for it in rows}.items()
-    }
+    names, teams = Names(everyone), defaultdict(list)
+    for student in (student for student in everyone if student.group):
+        teams[students.squeezed(student.group)].append(student)
+    owned = [(row, *_owners(row, names, teams)) for row in rows]
     given: dict[str, dict[str, Mark]] = {}
     places: dict[tuple[str, str, bool], str] = {}
-    for row in sorted(rows, key=lambda row: not owners[row.student, row.team][1]):
-        members, is_team = owners[row.student, row.team]
+    for row, members, is_team in sorted(owned, key=lambda each: not each[2]):
         item = row.mark.item.casefold()
         mark = _checked(row, maxima[item].maximum if item in maxima else None)
         for member in members:
@@ -98,19 +99,16 @@ def points_text(mark: Mark) -> str:
     return f"{mark.points:+g}" if mark.maximum is None else f"{mark.points:g} of {mark.maximum:g}"
 
 
-def _owners(row: Given, everyone: list[Student]) -> tuple[list[Student], bool]:
+def _owners(row: Given, names: Names, teams: dict[str, list[Student]]) -> tuple[list[Student], bool]:
     """The students of a row, and whether it names them as a team."""
-    found = named(everyone, row.student) if row.student else []
+    found = names.find(row.student)
     if len(found) > 1:
         raise UsageError(f"{row.place}: {row.student!r} matches {len(found)} students; use a login or an id")
     if found:
         return found, False
     name = row.student or row.team
-    members = [
-        each for each in everyone if each.group and students.squeezed(each.group) == students.squeezed(name)
-    ]
     # Without a roster, a team's upload has the team's name.
-    if members := members or named(everyone, name):
+    if members := teams.get(students.squeezed(name)) or names.find(name):
         return members, True
     raise UsageError(f"{row.place}: no student or team of this class has the whole name or id {name!r}")
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import unicodedata
+from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import replace
 
@@ -60,12 +62,25 @@ def matching(students: list[Student], text: str) -> list[Student]:
 
 def named(students: list[Student], text: str) -> list[Student]:
     """The students with this key, or else with this whole name or id."""
-    wanted = _folded(text)
-    return [each for each in students if each.key == text] or [
-        each for each in students if wanted and wanted in map(_folded, (each.name, *each.ids.values()))
-    ]
+    return Names(students).find(text)
 
 
+class Names:
+    """An index for `named`, for a table with a row for each student."""
+
+    def __init__(self, students: list[Student]) -> None:
+        self._by_key = {student.key: student for student in students}
+        self._by_text: dict[str, list[Student]] = defaultdict(list)
+        for student in students:
+            for text in {*map(_folded, (student.name, *student.ids.values()))} - {""}:
+                self._by_text[text].append(student)
+
+    def find(self, text: str) -> list[Student]:
+        """See `named`."""
+        return [self._by_key[text]] if text in self._by_key else self._by_text.get(_folded(text), [])
+
+
+@functools.cache
 def _folded(text: str) -> str:
     """`text` without case and accents."""
     letters = unicodedata.normalize("NFKD", text.strip().casefold())

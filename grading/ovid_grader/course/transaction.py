@@ -13,6 +13,7 @@ import contextlib
 import os
 import shutil
 import stat
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
@@ -28,6 +29,7 @@ class Transaction:
     def __init__(self) -> None:
         self.scratch: str | None = None  # a dry run writes its files to this folder, and commits nothing
         self._staged: dict[str, str | None] = {}  # the temporary file for each path, or None to remove it
+        self._new_names: dict[str, set[str]] = defaultdict(set)  # by their folder
 
     def source(self, path: str) -> str:
         """The file that has the latest contents of `path`."""
@@ -40,7 +42,7 @@ class Transaction:
             found = set(os.listdir(folder))
         except (FileNotFoundError, NotADirectoryError):
             found = set()
-        return found | {os.path.basename(path) for path in self._staged if os.path.dirname(path) == folder}
+        return found | self._new_names.get(folder, set())
 
     def write(self, path: str, data: bytes) -> None:
         """Gives a file these contents, unless it has them."""
@@ -60,6 +62,7 @@ class Transaction:
             folder = next(filter(os.path.isdir, Path(os.path.realpath(path)).parents))
             descriptor, temporary = new_file(self.scratch or str(folder), 0o666)
             self._staged[path] = temporary
+            self._new_names[os.path.dirname(path)].add(os.path.basename(path))
             with os.fdopen(descriptor, "wb") as file:
                 with contextlib.suppress(FileNotFoundError, NotADirectoryError):
                     shutil.copymode(path, temporary)
@@ -97,6 +100,7 @@ class Transaction:
             self._forget(path)
 
     def _forget(self, path: str) -> None:
+        self._new_names[os.path.dirname(path)].discard(os.path.basename(path))
         if temporary := self._staged.pop(path, None):
             Path(temporary).unlink(missing_ok=True)
 

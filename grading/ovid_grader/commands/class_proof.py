@@ -23,6 +23,7 @@ from ovid_grader.course.class_entries import Entry
 from ovid_grader.course.class_listing import shortened
 from ovid_grader.course.class_queue import Task
 from ovid_grader.course.class_records import Record, Records, hash_test, hash_tree, hash_values
+from ovid_grader.judge.checks import NOT_RUN
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.report.reports import number
 
@@ -113,7 +114,7 @@ class UploadProof:
         has_several = len({entry.submission_hash for entry in self.entries} - {""}) > 1
         is_first = not self.audit.ledger.changes
         if self._doubted:
-            problem = f"every upload that has passed {min(self._doubted)} now fails it"
+            problem = f"no upload that has passed {min(self._doubted)} passes it now"
         elif not self._has_points and has_several and (had_points or is_first):
             problem = "no upload earns any points"
         else:
@@ -139,7 +140,10 @@ class UploadProof:
         verdicts = self.audit.verdicts
         for case in verdicts.cases:
             outcome = verdicts.outcome_of(record, case)
-            if outcome and not verdicts.is_outdated(outcome.setup) and outcome.score(case) > 0:
+            if outcome is None or verdicts.is_outdated(outcome.setup):
+                continue
+            # A verdict that waits for the teacher's decision is no failure.
+            if outcome.score(case) > 0 or outcome.verdict == NOT_RUN:
                 self._doubted.discard(case.name)
                 self._has_points = True
 

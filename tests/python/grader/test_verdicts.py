@@ -250,7 +250,8 @@ class Class(WithMoodLab):
             self.submit(name)
         self.run_class()
         write(self.lab, {"model.py": f"{MODEL}\ncheck = exit"})
-        self.assertIn("ada: the earlier verdicts count, because the regrade is", self.run_class(status=1))
+        said = self.run_class("--accept-failures", status=1)
+        self.assertIn("ada: the earlier verdicts count, because the regrade is", said)
         self.assertEqual(self.scores(), {"ada": "1", "ben": "1"})
 
     def test_the_page_has_the_script_that_failed_and_a_file_that_replays_it(self):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fnmatch
 import functools
 import hashlib
 import json
@@ -10,6 +11,8 @@ import signal
 import subprocess
 from dataclasses import asdict, dataclass
 from pathlib import Path
+
+import uses
 
 PASSED, FAILED, NOT_RUN = "passed", "FAILED", "not run"
 # The variable through which `tier` gives a `Run` to `job`.
@@ -73,11 +76,16 @@ class Run:
             return record
         return None
 
+    def has_ended_before(self, job: str) -> bool:
+        """Whatever its inputs were then."""
+        return self._path(job).exists()
+
     def forget(self, job: str) -> None:
         self._path(job).unlink(missing_ok=True)
 
     def write(self, job: str, record: Record) -> None:
         draft = self._path(job).with_suffix(".draft")
+        draft.parent.mkdir(parents=True, exist_ok=True)
         draft.write_text(json.dumps(asdict(record)))
         draft.replace(self._path(job))
 
@@ -95,47 +103,58 @@ def read(path: Path) -> Record | None:
 class Files:
     """The hash of each file that Git would commit, as it was when the run began."""
 
-    def __init__(self, hashes: dict[str, str]) -> None:
-        self._hashes = hashes
-        self._selected = functools.cache(self._select)
+    def __init__(self, hashes: dict[str, str], graph: uses.Graph) -> None:
+        self._hashes, self._graph = hashes, graph
+        self._covered = functools.cache(self._cover)
+        self._selected = functools.cache(self._digest_of)
 
     @staticmethod
     def of_checkout() -> Files:
         command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
         names = os.fsdecode(subprocess.run(command, capture_output=True, check=True).stdout).split("\0")
         paths = (path for path in map(Path, sorted(names)) if path.is_file())
-        return Files(
-            {
-                str(it): f"{hashlib.sha256(it.read_bytes()).hexdigest()} {os.access(it, os.X_OK)}"
-                for it in paths
-            }
-        )
+        hashes = {
+            str(it): f"{hashlib.sha256(it.read_bytes()).hexdigest()} {os.access(it, os.X_OK)}" for it in paths
+        }
+        return Files(hashes, uses.graph(hashes))
 
     @staticmethod
     def load(run: Run) -> Files:
-        return Files(json.loads(Path(run.folder, "files").read_text()))
+        return Files(*json.loads(Path(run.folder, "files").read_text()))
 
     def save(self, run: Run) -> None:
         Path(run.folder).mkdir(parents=True, exist_ok=True)
-        Path(run.folder, "files").write_text(json.dumps(self._hashes))
+        Path(run.folder, "files").write_text(json.dumps([self._hashes, self._graph]))
 
     def digest(self, job: Job) -> str:
         return hashlib.sha256(f"{job.script}\0{self._selected(job.inputs)}".encode()).hexdigest()
 
     def unknown(self, job: Job) -> list[str]:
         """The job's inputs that name no file, and so would hide a change."""
-        return [it for it in job.inputs if not any(_covers(it, name) for name in self._hashes)]
+        rules = {it for rule in job.inputs for it in uses.reachable(self._graph, rule.removeprefix("-"))}
+        return sorted(it for it in rules if not self._covered(it))
 
-    def _select(self, inputs: tuple[str, ...]) -> str:
+    def select(self, inputs: tuple[str, ...]) -> set[str]:
         """The last of the inputs that covers a file decides about it."""
+        chosen: set[str] = set()
+        for rule in inputs:
+            if rule.startswith("-"):
+                chosen -= self._covered(rule[1:])
+            else:
+                chosen |= self._covered(rule)
+        return chosen
 
-        def is_input(name: str) -> bool:
-            return not next((it for it in reversed(inputs) if _covers(it, name)), "-").startswith("-")
-
-        chosen = [entry for entry in self._hashes.items() if is_input(entry[0])]
+    def _digest_of(self, inputs: tuple[str, ...]) -> str:
+        chosen = [(name, self._hashes[name]) for name in sorted(self.select(inputs))]
         return hashlib.sha256(json.dumps(chosen).encode()).hexdigest()
 
-
-def _covers(rule: str, name: str) -> bool:
-    path = rule.removeprefix("-")
-    return path in (".", name) or name.startswith(f"{path}/")
+    def _cover(self, rule: str) -> set[str]:
+        if rule in self._graph:
+            paths = uses.reachable(self._graph, rule) - self._graph.keys()
+            return {name for path in paths for name in self._covered(path)}
+        if rule in self._hashes:
+            return {rule}
+        if "*" in rule:
+            return set(fnmatch.filter(self._hashes, rule))
+        folder = "" if rule == "." else f"{rule}/"
+        return {name for name in self._hashes if name.startswith(folder)}

@@ -9,7 +9,7 @@ import sys
 from grading_support import CHECKOUT, WithFolder, running, wait_for
 
 HEAD = (CHECKOUT / ".ci/jobs.mk").read_text().partition("\nminutes = ")[0]
-LANES = "\nminutes = 5\ninputs = .\nfirst busy compute waiting background alone:\n"
+LANES = "\nminutes = 5\ninputs = .\nfirst busy compute waiting background alone grader tester services:\n"
 TESTS = """import time, unittest
 from tiers import release_only, size
 class T(unittest.TestCase):
@@ -32,7 +32,7 @@ class Unprepared(unittest.TestCase):
 class Tiers(WithFolder):
     def table(self, rules):
         (self.folder / ".ci").mkdir(exist_ok=True)
-        for name in ("job", "tier", "records.py"):
+        for name in ("job", "tier", "records.py", "uses.py"):
             shutil.copy(CHECKOUT / ".ci" / name, self.folder / ".ci")
         (self.folder / ".ci/jobs.mk").write_text(HEAD + LANES + rules)
         (self.folder / ".gitignore").write_text("target\n__pycache__\n")
@@ -72,6 +72,32 @@ class Tiers(WithFolder):
         self.tier("commit", "b", "c*", status=0)
         self.assertEqual(self.ran(), ["b"])
         self.assertIn("no job of this tier matches", self.tier("commit", "e", status=1))
+
+    def test_a_part_runs_its_own_jobs_and_the_report_adds_up_their_cpu_time(self):
+        spin = "python3 -c 'import time; all(iter(lambda: time.process_time() < 0.6, False))'"
+        self.table(
+            "busy: a b\ngrader: a\ntester: b\na b: build\nb build:\n\techo $@ >>target/ran\n"
+            f"a:\n\techo $@ >>target/ran\n\t{spin}\n"
+        )
+        said = self.tier("commit", "grader", status=0)
+        self.assertEqual(self.ran(), ["a", "build"])
+        self.assertRegex(said, r" 1  a\nCPU seconds: 1 in all; grader 1, tester 0, services 0, shared 0\n")
+        self.tier("commit", "grader", "tester", status=0)
+        self.assertEqual(self.ran(), ["b"])
+
+    def test_only_the_first_run_calls_quick_and_its_pieces_pass_only_if_it_passes(self):
+        for first, status, repeated in (("right", 0, []), ("wrong", 1, ["quick/b"])):
+            shutil.rmtree(self.folder / "target", ignore_errors=True)
+            (self.folder / "code").write_text(first)
+            self.table(
+                "first: quick\nbusy: quick/a quick/b\nquick/b: private inputs = . -co*\n"
+                "quick quick/a:\n\techo $@ >>target/ran\n\tgrep right code\nquick/b:\n\techo $@ >>target/ran\n"
+            )
+            self.tier("commit", status=status)
+            self.assertEqual(self.ran(), ["quick"])
+            (self.folder / "code").write_text("wrong again")
+            self.tier("commit", status=1)
+            self.assertEqual(self.ran(), ["quick/a", *repeated])
 
     def test_a_lane_starts_with_its_first_job_whatever_that_needs(self):
         others = " ".join(f"other{it}" for it in range(os.cpu_count() + 1))

@@ -7,7 +7,6 @@ import signal
 import subprocess
 from pathlib import Path
 
-import packages  # noqa: F401
 from grading_support import DEFAULT_CLOCK, running, wait_for
 from scripts.test_virtual_time import InVirtualTime
 from systems import CHECKOUT, ECHO, LISTEN, OVID, InFolder

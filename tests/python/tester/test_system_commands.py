@@ -4,7 +4,6 @@ import json
 import os
 import xml.etree.ElementTree as ET
 
-import packages  # noqa: F401
 import tiers
 from systems import CHECKOUT, InFolder
 

@@ -2,7 +2,6 @@
 
 import re
 
-import packages  # noqa: F401
 from systems import ECHO, EXAMPLES, LISTEN, NOT_LINEARIZABLE, InFolder
 
 

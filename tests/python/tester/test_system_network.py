@@ -1,6 +1,5 @@
 """Dead peers, faults of datagrams and socket options in `ovid test`."""
 
-import packages  # noqa: F401
 from systems import InFolder
 
 # n2 follows the ticks of n1, and tells the check whether they still come.

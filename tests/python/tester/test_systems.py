@@ -7,7 +7,6 @@ import sys
 import xml.etree.ElementTree as ET
 from pathlib import Path
 
-import packages  # noqa: F401
 import restricted
 from systems import ECHO, EXAMPLES, LISTEN, NOT_LINEARIZABLE, InFolder
 

@@ -4,6 +4,10 @@
 //! The agents run in a test host without boxes or a network, where every message arrives immediately and in
 //! order. Other tests cover real boxes.
 
+mod chat;
+mod nodes;
+mod service;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::path::PathBuf;
@@ -27,6 +31,15 @@ fn example(name: &str) -> Configuration {
     let text = fs::read_to_string(folder().join(name)).expect("an example");
     config::read(&text, Format::of_file_name(name), &Registry::builtin())
         .unwrap_or_else(|findings| panic!("{name}: {findings:#?}"))
+}
+
+fn parse_valid(text: &str, format: Format) -> Configuration {
+    config::read(text, format, &Registry::builtin()).unwrap_or_else(|findings| panic!("{findings:#?}"))
+}
+
+fn errors_of(text: &str) -> Vec<String> {
+    let findings = config::read(text, Format::Json, &Registry::builtin()).expect_err("invalid");
+    findings.iter().map(ToString::to_string).collect()
 }
 
 /// Hosts all agents of a configuration.

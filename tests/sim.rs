@@ -1,6 +1,7 @@
 //! Tests of the simulated world's guarantees for networks, disks and faults. They use agents that record all
 //! their inputs.
 
+mod boxes;
 mod command_line;
 mod crashes;
 mod datagrams;

@@ -1,6 +1,8 @@
 //! The command line of `ovid sim`.
 
+use clap::Parser;
 use ovid::trace::Event;
+use ovid_testbed::cli::sim::{SimArgs, page_plan};
 
 use crate::support::{Finished, Run, ovid, temp_dir};
 
@@ -76,4 +78,18 @@ fn the_list_names_scenarios_and_their_faults() {
         list.contains("flood: ") && list.contains("faults on datagram: duplicate,reorder,pause"),
         "{list}"
     );
+}
+
+#[test]
+fn the_page_of_each_scenario_shows_a_small_fault_free_run() {
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        sim: SimArgs,
+    }
+    let args = Line::parse_from(["sim", "x", "--serve"]).sim;
+    for scenario in ovid::sim::scenarios() {
+        let plan = page_plan(&*scenario, &args).expect("a valid plan");
+        assert!(plan.faults.is_empty() && plan.servers <= 5 && plan.steps == 5, "{}", scenario.name());
+    }
 }

@@ -22,6 +22,9 @@ pub mod inspect;
 pub mod nodes;
 #[cfg_attr(not(feature = "full"), path = "progress/absent.rs")]
 pub mod progress;
+#[cfg(test)]
+#[path = "../../../../tests/support/stand_ins.rs"]
+mod stand_ins;
 #[cfg(feature = "full")]
 pub mod stream;
 #[cfg(feature = "full")]

@@ -46,3 +46,6 @@ pub mod member;
 pub mod pages;
 pub mod reactor;
 pub mod server;
+#[cfg(test)]
+#[path = "../../../../tests/support/stand_ins.rs"]
+mod stand_ins;

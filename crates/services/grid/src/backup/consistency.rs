@@ -174,14 +174,37 @@ pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyho
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use ovid::agent::Registry;
     use ovid_agent::{Applied, Row, Term};
 
     use super::*;
 
+    /// Like a chat that meets the data of a later version, it knows only the records of the log itself.
+    struct OlderShard;
+
+    impl RestoredShard for OlderShard {
+        fn add_rows(&mut self, rows: &[Row], _: bool, _: bool) -> Result<(), WireError> {
+            rows.first().map_or(Ok(()), |_| Err(WireError::new("row of an unknown kind")))
+        }
+
+        fn add_record(&mut self, record: &[u8]) -> Result<(), WireError> {
+            if record.is_empty() || record.starts_with(b"\xffovid") {
+                return Ok(());
+            }
+            Err(WireError::new("an unknown change"))
+        }
+
+        fn shard_count(&self) -> Option<usize> {
+            None
+        }
+
+        fn lacks(&self, _: &dyn RestoredShard) -> Option<&'static str> {
+            None
+        }
+    }
+
     /// Checks a chat whose first shard is empty, and whose second shard is restored by these writes.
     fn check_chat(writes: &[Write]) -> Result<(), String> {
-        let restored = Registry::builtin().own_fronts("messenger").expect("a chat has fronts").restored;
+        let restored: fn() -> Box<dyn RestoredShard> = || Box::new(OlderShard);
         let [first, mut second] = [(); 2].map(|()| ShardFacts {
             reader: None,
             contents: Contents::Own(restored(), restored),

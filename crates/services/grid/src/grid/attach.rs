@@ -133,7 +133,7 @@ mod tests {
             r#"{{"a": {{"type": "dummy", "box": "127.0.0.1:1"}},
                 "s": {{"type": "box", "box": "127.0.0.1:1", "attrs": {{"control": "{control}"}}}}}}"#
         );
-        read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right")
+        read(&text, Format::Json, &crate::stand_ins::registry()).expect("right")
     }
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
                 "one": {{"type": "box", "box": "127.0.0.1:1", "attrs": {{"control": "{unused}"}}}},
                 "two": {{"type": "box", "box": "127.0.0.1:2", "attrs": {{"control": "{control}"}}}}}}"#
         );
-        let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(&text, Format::Json, &crate::stand_ins::registry()).expect("right");
         let attach = |agent: &str| attach_any(&configuration, &agent.parse().expect("an id"));
         assert!(attach("store").is_ok() && attach("store@2").is_ok());
         assert!(format!("{:#}", attach("store@1").expect_err("down")).contains("cannot be reached"));

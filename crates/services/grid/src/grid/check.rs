@@ -173,7 +173,7 @@ mod tests {
             "a": {"type": "ledger", "box": "127.0.0.1:1", "attrs": {"log": {"members": ["a", "b"]}}},
             "b": {"type": "ledger", "box": "127.0.0.1:2", "attrs": {"log": {"members": ["a", "b"]}}}
         }"#;
-        let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(text, Format::Json, &crate::stand_ins::registry()).expect("right");
         let lines = describe(&configuration);
         assert_eq!(lines[lines.len() - 2..], ["", "log of 2 members: a, b"]);
         assert!(!lines.iter().any(|line| line.contains("--log-->")), "{lines:?}");
@@ -183,7 +183,7 @@ mod tests {
     fn a_service_is_shown_with_its_shards_and_quorums() {
         let text =
             r#"{"s": {"type": "kvs", "replicas": 2, "shards": 2, "boxes": ["127.0.0.1:1", "127.0.0.1:2"]}}"#;
-        let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(text, Format::Json, &crate::stand_ins::registry()).expect("right");
         let lines = describe(&configuration);
         assert_eq!(
             lines[..9],
@@ -211,7 +211,7 @@ mod tests {
             "b": {"type": "dummy", "box": "10.0.0.1:1"},
             "s": {"type": "box", "box": "10.0.0.1:1", "attrs": {"http": "0.0.0.0:80", "loss": 0.5, "delay_ms": 3, "seed": 4}}
         }"#;
-        let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(text, Format::Json, &crate::stand_ins::registry()).expect("right");
         assert_eq!(
             describe(&configuration),
             [

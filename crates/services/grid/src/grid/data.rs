@@ -317,7 +317,7 @@ mod tests {
             r#"{{"chat-1": {{"type": "ledger", "box": "{on}", "attrs": {{{LOG}}}}},
                 "s": {{"type": "box", "box": "{on}", "attrs": {{{name}}}}}}}"#
         );
-        let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(&text, Format::Json, &crate::stand_ins::registry()).expect("right");
         let on = on.parse().expect("an address");
         prepare(data, Path::new(""), &configuration, on).map_err(|error| format!("{error:#}"))?;
         let path = data.join(configuration.settings_of(on).folder_of(on)).join("chat-1.store/segment");
@@ -377,7 +377,7 @@ mod tests {
         write(&scratch.path().join("127.0.0.1-4061"), "store.local", "old");
         let prepare_on = |on: &str| {
             let text = format!(r#"{{"store": {{"type": "kvs", "replicas": 1, "boxes": ["{on}"]}}}}"#);
-            let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+            let configuration = read(&text, Format::Json, &crate::stand_ins::registry()).expect("right");
             prepare(scratch.path(), Path::new(""), &configuration, on.parse().expect("an address"))
         };
         let refused = prepare_on("127.0.0.2:4061").expect_err("refused").to_string();

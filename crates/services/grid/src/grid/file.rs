@@ -89,33 +89,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_file_of_a_chat_can_be_read() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("nodes.conf");
-        let nodes = r#"{"groupTag": "east", "nodes": [
-            {"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201},
-            {"id": 2, "host": "localhost", "internalPort": 4102, "clientPort": 4202}]}"#;
-        fs::write(&path, nodes).expect("written");
-        let configuration = read_running(&path, &ovid::agent::Registry::builtin()).expect("right");
-        for (id, control) in [("chat-1", "127.0.0.1:14101"), ("chat-2", "127.0.0.1:14102")] {
-            let on = configuration.agents[&id.parse().expect("an id")].on;
-            let control = control.parse().expect("an address");
-            assert_eq!(configuration.settings_of(on).control_of(on), Some(control));
-        }
-        let error = |text: &str| {
-            fs::write(&path, text).expect("written");
-            format!("{:#}", read_running(&path, &ovid::agent::Registry::builtin()).expect_err("wrong"))
-        };
-        assert!(error(&nodes.replace("4102", "0")).contains("nodes.1.internalPort: expected a port"));
-        assert!(error(r#"{"a": {"type": "dummy"}}"#).contains("a.box: is missing"));
-    }
-
-    #[test]
     fn the_error_of_an_unreadable_file_has_the_reason() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("grid.json");
-        let error =
-            |path: &Path| read(path, &ovid::agent::Registry::builtin()).expect_err("wrong").to_string();
+        let error = |path: &Path| read(path, &crate::stand_ins::registry()).expect_err("wrong").to_string();
         assert!(error(&path).contains("No such file"), "{}", error(&path));
         assert!(error(folder.path()).contains("directory"), "{}", error(folder.path()));
         fs::write(&path, b"{\n\"a\xff").expect("written");

@@ -343,7 +343,7 @@ mod tests {
             "b": {"type": "dummy", "box": "127.0.0.1:1"},
             "c": {"type": "dummy", "box": "127.0.0.1:2", "routes": {"back": {"a": 0}}}
         }"#;
-        read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right")
+        read(text, Format::Json, &crate::stand_ins::registry()).expect("right")
     }
 
     #[test]
@@ -382,7 +382,7 @@ mod tests {
             "a": {"type": "ledger", "box": "127.0.0.1:1", "attrs": {"log": {"members": ["a", "b"]}}},
             "b": {"type": "ledger", "box": "127.0.0.1:2", "attrs": {"log": {"members": ["a", "b"]}}}
         }"#;
-        let grid = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let grid = read(text, Format::Json, &crate::stand_ins::registry()).expect("right");
         let dot = dot(&grid);
         assert_eq!(dot.matches(" -> ").count(), 1);
         assert!(dot.contains("\"a\" -> \"b\" [label=\"<-log->\"];"), "{dot}");
@@ -411,7 +411,7 @@ mod tests {
             (id.clone(), entry)
         });
         let text = serde_json::Value::Object(entries.collect()).to_string();
-        let grid = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let grid = read(&text, Format::Json, &crate::stand_ins::registry()).expect("right");
         let svg = within(Duration::from_secs(5), || svg(&grid));
         assert_eq!(svg.matches("class=\"route\"").count(), 150 * 149 / 2);
     }

@@ -188,7 +188,7 @@ mod tests {
         assert!(all_ok);
         let sent = sent.lock().unwrap();
         let text = sent[0].strip_prefix("reload ").expect("the command");
-        assert_eq!(read(text, Format::Json, &ovid::agent::Registry::builtin()), Ok(configuration));
+        assert_eq!(read(text, Format::Json, &crate::stand_ins::registry()), Ok(configuration));
     }
 
     #[test]

@@ -127,7 +127,7 @@ mod tests {
     fn problems_with(peer: &str, fields: &Value) -> Vec<String> {
         let (here, there) = ("10.0.0.1:1", "10.0.0.2:1");
         let text = json!({"a": {"type": "dummy", "box": here}, "b": {"type": "dummy", "box": there}});
-        let configuration = read(&text.to_string(), Format::Json, &ovid::agent::Registry::builtin());
+        let configuration = read(&text.to_string(), Format::Json, &crate::stand_ins::registry());
         let mut agent = json!({"id": "a", "type": "dummy", "started": true});
         agent.as_object_mut().expect("an object").extend(fields.as_object().expect("an object").clone());
         let status = json!({"box": here, "uptime_ms": 1, "agents": [agent], "boxes": [{"address": there, "state": peer}]});

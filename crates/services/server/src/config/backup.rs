@@ -184,7 +184,7 @@ mod tests {
 
     /// The backup names of all agents' logs, or the first error.
     fn logs(entries: &Value) -> Result<Vec<String>, String> {
-        let read = read(&entries.to_string(), Format::Json, &ovid::agent::Registry::builtin());
+        let read = read(&entries.to_string(), Format::Json, &crate::stand_ins::registry());
         let agents = read.map_err(|findings| findings[0].to_string())?.agents;
         Ok(agents.iter().filter_map(|(id, entry)| Some(entry.backup(id)?.log())).collect())
     }

@@ -180,7 +180,7 @@ mod tests {
     }
 
     fn read_one(on: &str, attrs: &str) -> Result<(Configuration, BoxAddress), Vec<String>> {
-        let configuration = read(&text(on, attrs), Format::Json, &ovid::agent::Registry::builtin());
+        let configuration = read(&text(on, attrs), Format::Json, &crate::stand_ins::registry());
         let on = BoxAddress::read(on).expect("an address");
         let lines = |findings: Vec<super::super::Finding>| findings.iter().map(ToString::to_string).collect();
         configuration.map(|configuration| (configuration, on)).map_err(lines)
@@ -200,7 +200,7 @@ mod tests {
         ] {
             let (configuration, on) = read_one(on, &format!(r#""http": {http}"#)).expect("valid");
             assert_eq!(configuration.page_of(on).as_deref(), Some(page));
-            let again = read(&configuration.to_line(), Format::Json, &ovid::agent::Registry::builtin());
+            let again = read(&configuration.to_line(), Format::Json, &crate::stand_ins::registry());
             assert_eq!(again.as_ref(), Ok(&configuration), "a running box gets the same");
         }
         let tls = r#""tls": {"certificate": "c", "key": "k", "authority": "a"}, "http": {"at": "[::1]:80", "tls": true}"#;

@@ -276,7 +276,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::read;
 
     fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
         read_nodes_file(text, format).map(|file| file.nodes)
@@ -302,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_becomes_a_valid_configuration() {
+    fn a_file_becomes_a_configuration() {
         let nodes = read_nodes(EAST, Format::Json).expect("valid");
         assert_eq!((nodes.discovery_port, nodes.nodes.len()), (Some(8888), 2));
         let Ok(json) = nodes.configuration(true, false, resolve);
@@ -314,36 +313,12 @@ mod tests {
         let Ok(apart) = read_nodes(&apart, Format::Json).expect("valid").configuration(true, false, resolve);
         let attrs = &apart["chat-1"]["attrs"];
         assert_eq!((&attrs["secret"], &attrs["cluster_secret"]), (&json!("sesame"), &json!("hush")));
-        let configuration =
-            read(&json.to_string(), Format::Json, &ovid::agent::Registry::builtin()).expect("valid");
-        assert_eq!(configuration.agents.len(), 2);
-        assert_eq!(configuration.shared_logs().len(), 1);
-        let settings = configuration.settings_of("127.0.0.1:4102".parse().expect("an address"));
-        assert_eq!((settings.tls, settings.plain), (None, false));
     }
 
     #[test]
-    fn encryption_applies_to_all_servers() {
+    fn encryption_turns_discovery_off_unless_it_is_asked_for() {
         let files = r#"{"certificate": "c.pem", "Private-Key": "k.pem", "CA": "a.pem"}"#;
         let of_all = EAST.replacen('{', &format!("{{\"tls\": {files},"), 1);
-        let own = of_all.replace("4202}", "4202, \"tls\": \"/etc/chat/\"}");
-        for (text, second) in [(&of_all, "c.pem"), (&own, "/etc/chat/certificate.pem")] {
-            let nodes = read_nodes(text, Format::Json).expect("valid");
-            let Ok(json) = nodes.configuration(false, false, resolve);
-            let configuration =
-                read(&json.to_string(), Format::Json, &ovid::agent::Registry::builtin()).expect("valid");
-            for (on, certificate) in [("127.0.0.1:4101", "c.pem"), ("127.0.0.1:4102", second)] {
-                let settings = configuration.settings_of(on.parse().expect("an address"));
-                let tls = settings.tls.expect("it is encrypted");
-                assert_eq!((tls.certificate.as_str(), tls.links), (certificate, true));
-                // If a server has a host name, its certificate may be issued for that name, and the name is
-                // advertised to clients.
-                let names = BTreeSet::from(["localhost".to_owned()]);
-                assert_eq!(tls.names, BTreeMap::from([(IpAddr::from([127, 0, 0, 1]), names)]));
-            }
-            assert_eq!(json["chat-two"]["attrs"]["advertise"], "localhost:4202");
-            assert!(["chat-1", "chat-two"].iter().all(|agent| json[agent]["attrs"]["tls"] == true));
-        }
         // Discovery sends the secret unencrypted, so only `ask` or an explicit port enables it.
         let silent = of_all.replace("\"ask\": [\"[::1]:8889\"]", "\"Ask\": []");
         let named = silent.replacen('{', "{\"discoveryPort\": 8889,", 1);

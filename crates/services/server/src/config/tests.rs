@@ -1,7 +1,5 @@
 //! Tests that read and write whole configurations.
 
-mod chat;
-mod service;
 mod size;
 
 use std::collections::BTreeMap;
@@ -37,7 +35,7 @@ impl Agent for Open {
 }
 
 fn registry() -> Registry {
-    Registry::from(ovid::agent::Registry::builtin()).with::<Open>("open")
+    crate::stand_ins::registry().with::<Open>("open")
 }
 
 fn parse_valid(text: &str, format: Format) -> Configuration {
@@ -108,7 +106,7 @@ fn overlays_share_an_address_if_they_have_different_names() {
     let with = |others: &str| {
         let agent = |id: &str, fields: &str| {
             format!(
-                r#""{id}": {{"type": "talk-demo", "box": "127.0.0.1:4000", "attrs": {{"overlay": {{"at": "127.0.0.1:5000", "routes": {{"peers": 1}}{fields}}}}}}}"#
+                r#""{id}": {{"type": "open", "box": "127.0.0.1:4000", "attrs": {{"overlay": {{"at": "127.0.0.1:5000", "routes": {{"peers": 1}}{fields}}}}}}}"#
             )
         };
         format!("{{{}, {}}}", agent("a", ""), agent("b", others))

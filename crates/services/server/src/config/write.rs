@@ -107,16 +107,20 @@ fn attrs(on: BoxAddress, settings: &BoxSettings) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::config::{Format, read};
 
     #[test]
     fn the_digest_covers_secrets_but_not_the_flags_of_one_chat_server() {
-        let digest = |more: &str| {
-            let attrs = format!(r#"{{"log": "local", "clients": "127.0.0.1:2"{more}}}"#);
-            let text = format!(r#"{{"c": {{"type": "messenger", "box": "127.0.0.1:1", "attrs": {attrs}}}}}"#);
-            read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("valid").digest()
+        let digest = |more: Value| {
+            let text = r#"{"c": {"type": "dummy", "box": "127.0.0.1:1", "attrs": {"log": "local"}}}"#;
+            let mut configuration = read(text, Format::Json, &crate::stand_ins::registry()).expect("valid");
+            let chat = configuration.agents.values_mut().next().expect("an agent");
+            chat.kind = "messenger".to_owned();
+            chat.attrs.0.extend(more.as_object().expect("attributes").clone());
+            configuration.digest()
         };
-        assert_eq!(digest(""), digest(r#", "quirks": true, "http": "127.0.0.1:3""#));
-        assert_ne!(digest(r#", "secret": "old""#), digest(r#", "secret": "new""#));
+        assert_eq!(digest(json!({})), digest(json!({"quirks": true, "http": "127.0.0.1:3"})));
+        assert_ne!(digest(json!({"secret": "old"})), digest(json!({"secret": "new"})));
     }
 }

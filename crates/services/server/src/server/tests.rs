@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::grid::Grid;
-use ovid_agent::{Agent, ErasedAgent, Input, Outbox, Registry, Text};
+use ovid_agent::{Agent, Configure, ErasedAgent, Input, Mistake, Outbox, Setup, Text};
 use ovid_trace::What;
 
 use super::*;
@@ -28,11 +28,33 @@ fn settings(roster: Roster) -> Settings {
     }
 }
 
+/// An agent that sends each line of its sessions to the route `app`.
+struct Terminal;
+
+impl Configure for Terminal {
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        setup.need_route("app").map(|()| Self)
+    }
+}
+
+impl Agent for Terminal {
+    type Msg = Text;
+
+    fn handle(&mut self, _: Time, input: Input<'_, Text>, out: &mut Outbox<Text>) {
+        if let Input::Commands { commands } = input {
+            commands.obey(out, |line, out| {
+                out.send("app", Text(line.to_owned()));
+                None
+            });
+        }
+    }
+}
+
 /// Creates a box at `127.0.0.1:4000` that hosts the agent `a`. Its configuration puts the agent `b` on
 /// `127.0.0.1:4001`, and routes the messages of `a` to it.
 pub(crate) fn a_box(masters_max: usize) -> Server {
     let address = "127.0.0.1:4000".parse().expect("valid");
-    let registry = Registry::from(ovid::agent::Registry::builtin());
+    let registry = crate::stand_ins::registry().with::<Terminal>("tty");
     let text = r#"{"a": {"type": "tty", "box": "127.0.0.1:4000", "routes": {"app": {"b": 1}}},
         "b": {"type": "dummy", "box": "127.0.0.1:4001"}}"#;
     let configuration = config::read(text, Format::Json, &registry).expect("valid");

@@ -35,6 +35,7 @@ use self::experiments::{ExperimentArgs, Suite, known};
 use self::explore::ExploreArgs;
 use self::report::{Failure, Report};
 use self::serve::ServeArgs;
+pub use self::serve::page_plan;
 
 /// The combined result of a batch of runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

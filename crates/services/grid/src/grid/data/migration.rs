@@ -230,7 +230,7 @@ mod tests {
     fn start(folder: &Path, fields: &str, on: &str) -> Result<(), String> {
         let text =
             format!(r#"{{"store": {{"type": "kvs", {fields}, "boxes": ["127.0.0.1:1", "127.0.0.1:2"]}}}}"#);
-        let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(&text, Format::Json, &crate::stand_ins::registry()).expect("right");
         migrate_local_logs(folder, &configuration, on.parse().expect("an address"))
             .map_err(|error| format!("{error:#}"))
     }

@@ -137,7 +137,7 @@ mod tests {
     fn start(folder: &Path, file: &str, entries: &Value) -> Vec<String> {
         let (file, data, text) = (folder.join(file), folder.join("data"), entries.to_string());
         fs::write(&file, &text).expect("written");
-        let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(&text, Format::Json, &crate::stand_ins::registry()).expect("right");
         let errors = configuration.boxes().into_iter().map(|on| prepare(&data, &file, &configuration, on));
         let errors: Vec<String> = errors.filter_map(|result| Some(result.err()?.to_string())).collect();
         for (id, entry) in configuration.agents.iter().filter(|_| errors.is_empty()) {

@@ -150,7 +150,7 @@ mod tests {
         [Lab { servers: "bayou", clients: Some("bayou-client") }, Lab { servers: "commit", clients: None }];
 
     fn error_of(kind: &str, mistake: Option<&str>) -> String {
-        let registry = Registry::from(ovid::agent::Registry::builtin());
+        let registry = Registry::empty().with::<ovid_labs::commit::Commit>("commit");
         let created = LabProcess::new(kind, (0, 2), mistake, &LABS, &registry).and_then(|process| {
             let grid = process.grid(3000)?;
             let at = |port| SocketAddr::from(([127, 0, 0, 1], port));

@@ -243,7 +243,7 @@ mod tests {
     }
 
     fn checked(entries: &Value) -> Result<Configuration, String> {
-        read(&entries.to_string(), Format::Json, &ovid::agent::Registry::builtin())
+        read(&entries.to_string(), Format::Json, &crate::stand_ins::registry())
             .map_err(|findings| findings[0].to_string())
     }
 

@@ -2,7 +2,6 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 
-use ovid_agent::Registry;
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::sorted::SortedMap;
 
@@ -72,7 +71,7 @@ impl Running {
     fn start(text: &str, on: &str, place: IpAddr) -> Self {
         TABLE.lock().expect("not poisoned").insert(on.split(':').next().expect("a host").into(), place);
         let address = BoxAddress::read(on).expect("an address");
-        let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("valid");
+        let configuration = read(text, Format::Json, &crate::stand_ins::registry()).expect("valid");
         let control = configuration.settings_of(address).control.expect("it is set");
         let links = LinkSettings {
             roster: Roster::of_box(address).with_place(address.ip(), &[place]),
@@ -96,7 +95,7 @@ impl Running {
         let setup = BoxSetup {
             address,
             configuration,
-            registry: Registry::from(ovid::agent::Registry::builtin()),
+            registry: crate::stand_ins::registry(),
             seed: 1,
             secret: None,
             unix_ms_at_start: 0,

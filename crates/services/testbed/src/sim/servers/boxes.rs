@@ -47,6 +47,3 @@ pub fn boxes<R: Into<Registry> + Clone + 'static>(
         Server::of_box(settings, setup, now)
     })
 }
-
-#[cfg(test)]
-mod tests;

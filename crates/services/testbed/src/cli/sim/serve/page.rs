@@ -176,9 +176,9 @@ fn verdict(run: &SteppedRun) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use ovid::sim::scenarios;
     use serde_json::Value;
 
+    use super::super::tests::scenarios;
     use super::*;
 
     /// Requests `target` as if from `ovid sim paxos --serve`.

@@ -123,8 +123,7 @@ pub(super) fn edits(request: &HttpRequest, permitted: Permitted) -> anyhow::Resu
 
 #[cfg(test)]
 mod tests {
-    use ovid::sim::scenarios;
-
+    use super::super::tests::scenarios;
     use super::*;
 
     fn scenario(name: &str) -> Box<dyn Scenario> {

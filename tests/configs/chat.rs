@@ -1,6 +1,11 @@
-//! Tests how the entry of a chat service on several servers is expanded into agents.
+//! Tests how the entry of a chat service on several servers is expanded into agents, and what its
+//! shards accept from a backup.
 
-use super::*;
+use ovid::agent::Registry;
+use ovid::config::Format;
+use ovid_agent::Row;
+
+use super::{errors_of, parse_valid};
 
 const CHAT: &str = r#"{"chat": {"type": "messenger", "replicas": 2, "shards": 2, "boxes": ["127.0.0.1:1", "127.0.0.1:2"],
     "attrs": {"limits": {"users_max": 9}, "clients": ["127.0.0.1:11", "127.0.0.1:12"]}}}"#;
@@ -30,4 +35,15 @@ fn settings_incompatible_with_shards_are_reported_once() {
         let found_errors = errors_of(&CHAT.replace(from, to));
         assert!(found_errors.len() == 1 && found_errors[0].contains(expected), "{found_errors:?}");
     }
+}
+
+#[test]
+fn a_restored_shard_refuses_unknown_records_and_rows_but_not_those_of_the_log_itself() {
+    let restored = Registry::builtin().own_fronts("messenger").expect("a chat has fronts").restored;
+    let mut shard = restored();
+    assert!(shard.add_record(b"").is_ok() && shard.add_record(b"\xffovid feature level\x02").is_ok());
+    assert!(shard.add_record(b"later").is_err());
+    let (mut shard, row) = (restored(), Row { key: "zones".into(), value: Some("[]".into()) });
+    let loaded = shard.add_rows(&[row], true, false).and_then(|()| shard.add_rows(&[], false, true));
+    assert!(loaded.is_err_and(|error| error.to_string().starts_with("row")));
 }

@@ -3,20 +3,17 @@
 
 use std::time::Duration;
 
-use ovid_agent::Registry;
-use ovid_server::config::{Configuration, Format, read};
-use ovid_server::server::PortKind;
+use ovid::agent::Registry;
+use ovid::config::{Configuration, Format, read};
+use ovid::server::PortKind;
+use ovid::sim::servers::{ServerWorld, Streams, box_addresses, boxes};
 
-use super::{box_addresses, boxes};
-use crate::sim::servers::{ServerWorld, Streams};
-
-const SHARDED: &str = include_str!("../../../../../../../configs/kvs-sharded.json");
-const REPLICATED: &str = include_str!("../../../../../../../configs/kvs-replicated.json");
+const SHARDED: &str = include_str!("../../configs/kvs-sharded.json");
+const REPLICATED: &str = include_str!("../../configs/kvs-replicated.json");
 const KEYS: u32 = 12;
 
 fn configuration(text: &str) -> Configuration {
-    read(text, Format::Json, &ovid::agent::Registry::builtin())
-        .unwrap_or_else(|findings| panic!("{findings:#?}"))
+    read(text, Format::Json, &Registry::builtin()).unwrap_or_else(|findings| panic!("{findings:#?}"))
 }
 
 /// Creates a world in which all boxes of a configuration are running.
@@ -24,7 +21,7 @@ fn world(text: &str) -> ServerWorld {
     let configuration = configuration(text);
     let addresses = box_addresses(&configuration);
     let count = u16::try_from(addresses.len()).expect("a few boxes");
-    let maker = boxes(configuration, Registry::from(ovid::agent::Registry::builtin()), |_, _| {});
+    let maker = boxes(configuration, Registry::builtin(), |_, _| {});
     let mut world = ServerWorld::new(addresses, Streams::default(), 1, maker);
     (0..count).for_each(|id| world.start(id));
     world.run_for(Duration::from_secs(5));

@@ -1,11 +1,15 @@
 //! Tests how a service entry is expanded into agents on several boxes, and which changes to a running service
 //! are accepted.
 
-use ovid_agent::grid::BoxAddress;
-use ovid_agent::{LogMember, LogStatus};
+use std::collections::BTreeMap;
 
-use super::*;
-use crate::config::Part;
+use ovid::config::{AgentId, Configuration, Entry, Format};
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::{LogMember, LogStatus, Port};
+use ovid_server::config::{LogChoice, Part};
+use serde_json::Value;
+
+use super::{errors_of, parse_valid};
 
 const STORE: &str = r#""store": {"type": "kvs", "replicas": 3, "shards": 4, "boxes":
     ["127.0.0.1:4031", "127.0.0.1:4032", "127.0.0.1:4033", "127.0.0.1:4034"]}"#;
@@ -49,8 +53,8 @@ fn a_service_becomes_members_on_all_boxes_and_fronts() {
     assert_eq!(goal.standbys, ["store-2.s4"]);
     let front = entry(&configuration, "store@3");
     assert_eq!((front.kind.as_str(), front.on.to_string().as_str()), ("kvs/front", "127.0.0.1:4033"));
-    let first = RouteTargets([("store-2.s2".parse().expect("an id"), Port(1))].into());
-    assert_eq!((front.routes.len(), &front.routes["1/2.1"]), (16, &first));
+    let first = BTreeMap::from([("store-2.s2".parse().expect("an id"), Port(1))]);
+    assert_eq!((front.routes.len(), &front.routes["1/2.1"].0), (16, &first));
     // Running boxes receive the expanded agents, so those must parse back to the same configuration.
     assert_eq!(parse_valid(&configuration.to_line(), Format::Json), configuration);
 }

@@ -37,7 +37,8 @@ python-support = tests -tests/*.rs -tests/chatroom -tests/netns tests/python tes
 
 python = target/ci-python/bin/python
 # A variable also reaches the Cargo that a test starts, which would otherwise compile every crate again.
-cargo = RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/.ci/clippy cargo
+# In this build, Cargo.toml decides which crates are incremental.
+cargo = env -u CARGO_INCREMENTAL RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/.ci/clippy cargo
 cargo-test = $(cargo) test --locked --no-fail-fast
 # The system tests' program has assertions, and the others are what users run.
 ifeq ($(tier),commit)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ovid_grader.intake import archives, class_export, scripts, uploads
+from ovid_grader.intake import archives, scripts, uploads
 from ovid_grader.intake.students import PLAIN, Attempt
 from ovid_grader.lab import patches
 from ovid_grader.lab.cases import UsageError
@@ -44,6 +44,9 @@ def opened(path: str, programs: list[str]) -> Iterator[Given]:
     if folder is not None and any(os.path.isfile(os.path.join(folder, name)) for name in names):
         yield Given(folder)
         return
+    # The readers of exports and rosters would slow down the start of every grade.
+    from ovid_grader.intake import class_export
+
     system, entries = class_export.outline(path)
     if folder is not None and system == PLAIN and not uploads.may_hold_submission(folder, programs):
         yield Given(folder)  # The build names what is missing.
@@ -54,6 +57,8 @@ def opened(path: str, programs: list[str]) -> Iterator[Given]:
 
 
 def _only_attempt(path: str, system: str, work: str) -> Attempt:
+    from ovid_grader.intake import class_export
+
     unpacked = os.path.join(work, "export")
     os.mkdir(unpacked)
     students = class_export.read(path, unpacked).students

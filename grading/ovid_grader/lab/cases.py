@@ -129,8 +129,9 @@ def _read(stem: str, name: str) -> Case:
 
 def _check_answerable(stem: str, case: Case) -> None:
     """A UsageError for a character that looks right in the answers, but which no server was ever sent."""
+    sent = set(case.script)
     for number, line in enumerate(case.expected.split("\n"), 1):
-        for character in sorted(set(line) - set(case.script), key=line.index):
+        for character in sorted(set(line) - sent, key=line.index):
             if look_alike(character) or _is_written_otherwise(character, case.script):
                 raise UsageError(
                     f"{printable(stem)}.output:{number}: contains {described(character)}, which "

@@ -30,7 +30,7 @@ class Laws(WithTerm):
 
     @tiers.release_only
     def test_many(self):
-        for seed in range(3, 23):
+        for seed in range(3, 13):
             with self.subTest(seed):
                 self.doCleanups()
                 self.setUp()

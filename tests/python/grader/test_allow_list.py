@@ -61,7 +61,10 @@ LABS = {
         {"node": f'{PROGRAM}cd "${{0%/*}}" && ./look && exec /usr/bin/python3 -S a.py', "a.py": ECHO},
     ),
     "suite": (
-        {"system.toml": '[test]\npass = ""\n[test.cases]\na = "./look"\n', "lab.json": '{"sources": ["look"]}'},
+        {
+            "system.toml": '[test]\npass = ""\n[test.cases]\na = "./look"\n',
+            "lab.json": '{"sources": ["look"]}',
+        },
         {},
     ),
 }

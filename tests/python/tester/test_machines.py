@@ -39,10 +39,14 @@ ASSUMPTIONS = {
         assert datetime.datetime.now().hour < 21""",
     "second": """
         assert datetime.datetime.now().second == datetime.datetime.now().second""",
+    # A timed computation is long with a chance of one in two, and the draws differ between processors. With a single
+    # one, the ranking would blame whichever other source has shifted the draws.
     "speed": """
-        began = time.perf_counter()
-        sorted(range(99_999), key=str)
-        assert time.perf_counter() - began < 0.01""",
+        readings = [time.perf_counter()]
+        for _ in range(12):
+            sorted(range(999), key=str)
+            readings.append(time.perf_counter())
+        assert max(end - start for start, end in zip(readings, readings[1:])) < 0.01""",
     "month": """
         today = datetime.date.today()
         today.replace(month=today.month % 12 + 1)""",

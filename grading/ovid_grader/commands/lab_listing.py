@@ -20,7 +20,7 @@ from pathlib import Path
 from ovid_grader.commands import hidden_paths
 from ovid_grader.commands import options as command_line
 from ovid_grader.commands.listing_cache import ListingCache
-from ovid_grader.intake import class_export, given_submission, scripts, uploads
+from ovid_grader.intake import given_submission, scripts, uploads
 from ovid_grader.judge import runtimes
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
 from ovid_grader.judge.system_run import SystemTester
@@ -188,6 +188,9 @@ class _Search:
             ):
                 yield from [given.folder] * (given.problem is None)
         elif options.export is not None:
+            # Its readers of rosters would slow down the start of every grade.
+            from ovid_grader.intake import class_export
+
             os.mkdir(unpacked := os.path.join(self.work, "export"))
             with contextlib.suppress(UsageError):
                 students = class_export.read(

@@ -39,7 +39,7 @@ ASSUMPTIONS = {
         assert datetime.datetime.now().hour < 21""",
     "second": """
         assert datetime.datetime.now().second == datetime.datetime.now().second""",
-    # A timed computation is long with a chance of one in two, and the draws differ between processors. With a single
+    # A timed computation is long with a chance of one in two, and the draws differ between machines. With a single
     # one, the ranking would blame whichever other source has shifted the draws.
     "speed": """
         readings = [time.perf_counter()]

@@ -11,7 +11,7 @@ use ovid_server::config::read_nodes_file;
 use serde_json::Value;
 
 const EAST: &str = r#"{
-    "groupTag": "east", "secret": "sesame",
+    "groupTag": "east", "secret": "sesame", "clusterSecret": "hush",
     "nodes": [
         {"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201},
         {"id": "two", "host": "localhost", "internalPort": 4102, "clientPort": 4202}

@@ -178,7 +178,8 @@ class Client:
 
 def read_backlog(machines: Machines) -> None:
     node = {"id": 1, "host": host(0), "internalPort": 4101, "clientPort": CHAT_PORT}
-    Path("nodes.conf").write_text(json.dumps({"groupTag": "east", "nodes": [node]}))
+    accounts = {"registration": "open", "passwordLengthMin": 0}
+    Path("nodes.conf").write_text(json.dumps({"groupTag": "east", "accounts": accounts, "nodes": [node]}))
     machines.start(0, "chat serve --id 1 --plain --class-client-quirks")
     machines.expect(0, "chat status", 0, "leader")
     bob, carol, ann = Client(b"bob"), Client(b"carol"), Client(b"ann")

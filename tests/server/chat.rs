@@ -7,6 +7,7 @@ mod cases;
 pub(crate) mod client;
 mod export;
 mod import;
+mod namesakes;
 mod nodes;
 pub(crate) mod shards;
 
@@ -16,6 +17,9 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::support::{Run, free_ports, ovid, temp_dir};
+
+/// The attribute with which the users of a test can register themselves, and add each other to groups.
+const OPEN: &str = r#""accounts": {"registration": "open", "group_invitations": false}"#;
 
 pub(crate) fn chat(arguments: &[&str]) -> Command {
     let mut command = ovid(&["chat"]);

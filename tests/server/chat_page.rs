@@ -10,7 +10,8 @@ use crate::server::replicated::{MEMBERS, configuration_with, start};
 use crate::support::browser::{Browser, browser};
 use crate::support::{Run, free_ports, localhost, ovid, wait_for, wait_until};
 
-const ATTRS: &str = r#", "clients": "127.0.0.1:0", "http": "127.0.0.1:0", "group_tag": "east", "password": {"memory_kib": 64, "passes": 1}"#;
+const ATTRS: &str = r#", "clients": "127.0.0.1:0", "http": "127.0.0.1:0", "group_tag": "east", "password": {"memory_kib": 64, "passes": 1},
+    "accounts": {"registration": "open", "group_invitations": false}"#;
 
 /// Types into a field, and sends its form.
 pub(super) fn submit(browser: &mut Browser, field: &str, text: &str) {
@@ -117,7 +118,7 @@ fn a_user_on_a_phone_accepts_an_invitation_blocks_and_stays_logged_in_over_a_res
     phone.resize(360, 640);
     let at = localhost(free_ports(1).0);
     let attrs = ATTRS.replace(r#""http": "127.0.0.1:0""#, &format!(r#""http": "{at}""#));
-    let attrs = format!(r#"{{"log": "local", "accounts": {{"group_invitations": true}}{attrs}}}"#);
+    let attrs = format!(r#"{{"log": "local"{}}}"#, attrs.replace(r#", "group_invitations": false"#, ""));
     let mut boxes =
         Boxes::new(1, &format!(r#""s0": {{"type": "messenger", "box": "{{0}}", "attrs": {attrs}}}"#));
     boxes.start(0, &[]);

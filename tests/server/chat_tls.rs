@@ -28,7 +28,7 @@ impl Solo {
     fn new(host: &str, more: &str) -> Self {
         let (folder, (base, _)) = (temp_dir(), free_ports(2));
         let text = format!(
-            r#"{{"groupTag": "solo", {more}
+            r#"{{"groupTag": "solo", "accounts": {{"registration": "open"}}, {more}
                 "nodes": [{{"id": 1, "host": "{host}", "internalPort": {base}, "clientPort": {}}}]}}"#,
             base + 1
         );
@@ -70,7 +70,7 @@ impl Solo {
         wait_until("a user is registered", || {
             let asked = self
                 .connect(trust)
-                .and_then(|mut line| line.ask(&user_route("ann", "secret", Action::Register), LIMIT));
+                .and_then(|mut line| line.ask(&user_route("ann", "open sesame", Action::Register), LIMIT));
             let Ok(Some(Payload::Response(response))) = asked.map(|route| route.payload) else {
                 return false;
             };
@@ -99,7 +99,7 @@ fn both_sides_report_missing_encryption_and_untrusted_certificates() {
     let trusting = trust(&solo.path("tls"));
     solo.register(Some(&trusting));
 
-    let ask = |mut line: Line| line.ask(&user_route("ann", "secret", Action::Access), LIMIT);
+    let ask = |mut line: Line| line.ask(&user_route("ann", "open sesame", Action::Access), LIMIT);
     let error = solo.connect(None).and_then(ask).expect_err("the client does not encrypt");
     assert!(format!("{error:#}").contains("the peer uses TLS"), "{error:#}");
     wait_until("the server says so, too", || {

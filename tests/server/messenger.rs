@@ -8,8 +8,8 @@ use crate::server::replicated::{MEMBERS, configuration_with, leader, start};
 use crate::support::wait_for;
 
 /// Attributes with cheap password hashes, and ports that the kernel chooses.
-const ATTRS: &str =
-    r#", "clients": "127.0.0.1:0", "group_tag": "east", "password": {"memory_kib": 64, "passes": 1}"#;
+const ATTRS: &str = r#", "clients": "127.0.0.1:0", "group_tag": "east", "accounts": {"registration": "open"},
+    "password": {"memory_kib": 64, "passes": 1}"#;
 
 /// Logs a user in to the server on box `id`.
 fn log_in(boxes: &Boxes, id: u16, name: &str, have: &[Position]) -> Client {

@@ -144,7 +144,11 @@ class LocalStores(Store):
 
 
 class Chat(Cluster):
-    """One user for each server writes to the user `reader`."""
+    """One user for each server writes to the user `reader`.
+
+    The file has no `accounts`, so the old version registers all users, with passwords that are too short for
+    a new account.
+    """
 
     def configure(self) -> None:
         nodes = [
@@ -153,6 +157,7 @@ class Chat(Cluster):
         ]
         (self.folder / "nodes.conf").write_text(json.dumps({"groupTag": "chat", "nodes": nodes}))
         self.writers: dict[int, ovid_chat.Client] = {}
+        self.changers_password = "sesame"
 
     def arguments(self, node: int) -> str:
         return f"chat serve --nodes nodes.conf --id {node + 1}"
@@ -162,7 +167,7 @@ class Chat(Cluster):
 
     def write(self, node: int, item: str) -> None:
         if node not in self.writers:
-            for user in ["reader", f"user{node}"]:
+            for user in ["reader", "changer", f"user{node}"]:
                 with self.client(node, user) as client:
                     client.register(exist_ok=True)
             self.writers[node] = self.client(node, f"user{node}").__enter__()
@@ -220,6 +225,52 @@ class Chat(Cluster):
             groups = [(it.name, it.members, it.read) for it in [*ben.conversations(), *eve.conversations()]]
             texts = [message.text for message in ben.history("tea", group=True).messages]
         return (logins, groups, texts), ([True, False, False], [("tea", ("ann", "ben"), 1)], self.said)
+
+    def close(self) -> None:
+        for writer in self.writers.values():
+            writer.__exit__(OSError)
+        super().close()
+
+
+class Federation(Cluster):
+    """Three chats of one server each. A user of each writes to `reader`, whose home is the first."""
+
+    def configure(self) -> None:
+        for node, host in enumerate(self.hosts):
+            file = {
+                "groupTag": f"chat{node}",
+                "secret": "for clients",
+                "clusterSecret": "for servers",
+                "clusters": {f"chat{it}": [f"{self.hosts[it]}:4200"] for it in NODES if it != node},
+                "nodes": [{"id": 1, "host": host, "internalPort": 4000, "clientPort": 4200}],
+            }
+            (self.folder / f"{node}.conf").write_text(json.dumps(file))
+        self.writers: dict[int, ovid_chat.Client] = {}
+
+    def arguments(self, node: int) -> str:
+        return f"chat serve --nodes {node}.conf --id 1"
+
+    def client(self, node: int, user: str) -> ovid_chat.Client:
+        return ovid_chat.Client(user, "sesame", [f"{self.hosts[node]}:4200"], timeout=30)
+
+    def write(self, node: int, item: str) -> None:
+        if node not in self.writers:
+            for home, user in [(0, "reader"), (node, f"user{node}")]:
+                with self.client(home, user) as client:
+                    client.register(exist_ok=True)
+            self.writers[node] = self.client(node, f"user{node}").__enter__()
+        self.writers[node].log_in()
+        self.writers[node].send("reader", item)
+
+    def read(self, node: int, wanted: list[str]) -> list[str]:
+        """Acknowledges nothing, so that every cluster fetches all messages."""
+        items: list[str] = []
+        with self.client(node, "reader") as reader:
+            for message in reader.messages(timeout=10, acknowledge=False):
+                items.append(message.text)
+                if set(wanted) <= set(items):
+                    break
+        return items
 
     def close(self) -> None:
         for writer in self.writers.values():

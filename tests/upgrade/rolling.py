@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Callable
 
-from clusters import NODES, UNAVAILABLE, Chat, Cluster, Gossip, Keys, LocalStores, Store
+from clusters import NODES, UNAVAILABLE, Chat, Cluster, Federation, Gossip, Keys, LocalStores, Store
 from herd import Herd
 
 import ovid_chat
@@ -31,12 +31,17 @@ SERVICES = {
     "store": Store,
     "local-stores": LocalStores,
     "chat": Chat,
+    "federation": Federation,
     "gossip": Gossip,
     "keys": Keys,
     "herd": Herd,
 }
-# The services that a release does not have yet.
-MISSING = {FIRST_RELEASE: ("gossip", "keys", "herd"), "e5f38d5": ("keys",)}
+# The services that a release does not have yet. A chat of one server cannot go back to a lower feature level.
+MISSING = {
+    FIRST_RELEASE: ("gossip", "keys", "herd", "federation"),
+    "e5f38d5": ("keys", "federation"),
+    **dict.fromkeys(LEVEL_2_RELEASES, ("federation",)),
+}
 # The number of writes that each running server must acknowledge in a step.
 WRITES_PER_STEP = 15
 WRITE_INTERVAL_SECONDS = 0.1
@@ -164,10 +169,12 @@ def check_level(load: Load, level: int) -> None:
 
     load.wait_until(problem)
     if isinstance(cluster, Chat):
-        with cluster.client(0, f"changer{sum(load.attempts)}") as client:
-            client.register()
+        with cluster.client(0, "changer", cluster.changers_password) as client:
+            client.log_in()
             try:
-                client.change_password("another")
+                password = f"password {sum(load.attempts)}"
+                client.change_password(password)
+                cluster.changers_password = password
                 assert level >= 1, "a password was changed while a server would skip the record"
             except ovid_chat.Forbidden as error:
                 assert level == 0 and "upgraded" in str(error), error

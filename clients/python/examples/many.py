@@ -11,7 +11,8 @@ from ovid_chat import AsyncClient
 
 async def main() -> None:
     count, servers = int(sys.argv[1]), sys.argv[2:]
-    sender, receiver = (AsyncClient(name, "secret", servers) for name in ("many-sender", "many-receiver"))
+    names = ("many-sender", "many-receiver")
+    sender, receiver = (AsyncClient(name, "open sesame", servers) for name in names)
     async with sender, receiver:
         await sender.register(exist_ok=True)
         await receiver.register(exist_ok=True)

@@ -14,7 +14,7 @@ import tempfile
 import unittest
 from typing import Any
 
-SECRET = "what the tests' clusters share"
+SECRET = "what the tests' clients know"
 
 OVID_BIN = os.environ.get("OVID_BIN", "")
 
@@ -57,11 +57,14 @@ class Servers:
         # Of the leader, whoever that is.
         self.discovery = f"127.0.0.1:{ports[-1]}"
         names = [f"chat-{number}" for number in range(count)]
+        unrestricted = {"registration": "open", "password_length_min": 0, "group_invitations": False}
+        attributes["accounts"] = {**unrestricted, **attributes.get("accounts", {})}
         # A cheap hash: the tests are not about passwords that were stolen.
         shared = {
             "log": {"members": names},
             "group_tag": "here",
             "secret": SECRET,
+            "cluster_secret": "what the tests' clusters share",
             "discovery": self.discovery,
             "password": {"memory_kib": 64, "passes": 1},
         }

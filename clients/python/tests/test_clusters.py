@@ -33,7 +33,7 @@ class Clusters(unittest.TestCase):
             ann = client("ann", east)
             client("bob", east).log_in()
             with Client("bob", "secret", west.addresses, timeout=TIMEOUT_S) as bob:
-                bob.register()
+                bob.log_in()
                 for number in range(20):
                     ann.send("bob", str(number))
                 found = bob.messages(timeout=TIMEOUT_S)
@@ -64,9 +64,10 @@ class Moving(unittest.TestCase):
         self.east = self.cluster("east", {})
         self.west = self.cluster("west", {"east": self.east.addresses})
         self.ann, self.cat = self.user("ann", self.east), self.user("cat", self.west)
-        for servers in (self.west, self.east):
-            with Client("bob", "secret", servers.addresses, timeout=TIMEOUT_S) as bob:
-                bob.register()
+        with Client("bob", "secret", self.east.addresses, timeout=TIMEOUT_S) as bob:
+            bob.register()
+        with Client("bob", "secret", self.west.addresses, timeout=TIMEOUT_S) as guest:
+            guest.log_in()
         # Those that are given first are tried first.
         both = [*self.east.addresses, *self.west.addresses]
         self.bob = self.stack.enter_context(Client("bob", "secret", both, timeout=TIMEOUT_S))

@@ -205,6 +205,59 @@ class ControlPort(AccessCase):
         self.assertNotIn(self.succeeds(OWNER, "ovid chat admin invite").split()[0], self.log())
 
 
+class Chat(AccessCase):
+    def http(self, user: int, route: str, **body: object) -> str:
+        text = json.dumps(body) if body else ""
+        head = f"{route} HTTP/1.0\r\ncontent-type: application/json\r\ncontent-length: {len(text)}"
+        return exchange(user, self.host, 8080, f"{head}\r\n\r\n{text}", hang_up=False)
+
+    def register(self, user: int, nick: str, password: str, **more: str) -> str:
+        return self.http(user, "POST /v1/session", nick=nick, password=password, register=True, **more)
+
+    def test_a_file_without_secrets_or_accounts_admits_nobody_without_a_code(self) -> None:
+        nodes = [{"id": 1, "host": self.host, "internalPort": 4000, "clientPort": 4200}]
+        self.write("nodes.conf", json.dumps({"groupTag": "chat", "nodes": nodes}))
+        self.serve(f"ovid chat serve --id 1 --http {self.host}:8080 --irc {self.host}:6667", 8080)
+        code = self.succeeds(OWNER, "ovid chat admin invite --uses 2").split()[0]
+        self.assertIn("at least 8 characters", self.register(OWNER, "ann", "short", invitation=code))
+        self.assertIn(" 201 ", self.register(OWNER, "ann", "open sesame", invitation=code))
+
+        # The refusal does not tell whether the name exists.
+        for nick in ("eve", "ann"):
+            self.assertRegex(self.register(STRANGER, nick, "a long guess"), r"(?s) 403 .*chat admin invite")
+        for path in ("people", "channels", "conversations", "people/ann/messages", "export", "events"):
+            self.assertIn(" 401 ", self.http(STRANGER, f"GET /v1/{path}"), path)
+        lines = "LIST\r\nWHO *\r\nPASS register:a-long-guess\r\nNICK eve\r\nUSER e 0 * e\r\n"
+        reply = exchange(STRANGER, self.host, 6667, lines, hang_up=False)
+        self.assertIn("needs an invitation code", reply)
+        self.assertNotRegex(reply, r"\bann\b")
+        export = f"ovid chat export --server {self.host}:4200 --user ann"
+        self.fails(STRANGER, export, "wrong", OVID_CHAT_PASSWORD="a long guess")
+        self.assertEqual(self.succeeds(OWNER, "ovid chat admin users"), "ann\n")
+        self.assertIn(" 201 ", self.register(STRANGER, "eve", "a long guess", invitation=code))
+
+    def test_the_secret_of_clients_does_not_admit_a_cluster(self) -> None:
+        def write(name: str, port: int, **fields: object) -> None:
+            nodes = [{"id": 1, "host": self.host, "internalPort": 4000 + port, "clientPort": 4200 + port}]
+            file = {"groupTag": name, "discoveryPort": 8888 + port, "nodes": nodes, **fields}
+            self.write(f"{name}.conf", json.dumps(file))
+
+        write("west", 0, secret="for-clients")
+        self.serve("ovid chat serve --nodes west.conf --id 1", 4200)
+        self.succeeds(OWNER, "ovid chat admin --nodes west.conf users")
+        (self.folder / "east").mkdir()
+        os.chown(self.folder / "east", STRANGER, STRANGER)
+        east = f"ovid chat serve --nodes east.conf --id 1 --data east --http {self.host}:8080"
+        clusters = {"west": [f"{self.host}:4200"]}
+        write("east", 1, secret="for-clients", clusters=clusters)
+        self.fails(STRANGER, east, "clusterSecret: is missing", "give all clusters the same")
+        write("east", 1, clusterSecret="for-clients", clusters=clusters, accounts={"registration": "open"})
+        self.serve(east, 8080, STRANGER)
+        self.register(STRANGER, "bob", "a long guess")
+        self.assertTrue(wait_for(lambda: "claims to be another cluster" in self.log(), LIMIT_SECONDS))
+        self.assertNotIn("another cluster has connected", self.log())
+
+
 class Links(AccessCase):
     def link_of_stranger(self, **settings: object) -> bool:
         """Whether the box reads from a stranger's connection to its port for links."""

@@ -66,8 +66,7 @@ fn start(tag: &str, count: u16, more: serde_json::Value) -> Nodes {
 
 #[test]
 fn an_admin_invites_resets_and_deletes_while_a_server_is_down() {
-    let mut nodes =
-        start("east", 3, json!({"accounts": {"registration": "invitation", "passwordLengthMin": 8}}));
+    let mut nodes = start("east", 3, json!({"accounts": {}}));
     let (file, at) = (nodes.write(), nodes.at(1));
     let code = admin(&file, &["invite", "--uses", "2", "--expires", "1h"]).ok();
     nodes.kill(0);

@@ -258,7 +258,7 @@ fn clusters_find_each_other_even_after_a_move() {
     let [mut east, mut west, mut thief] = ["east", "west", "thief"].map(|tag| Nodes::new(tag, 1));
     let ask = |clusters: &[&Nodes]| json!({"ask": clusters.iter().map(|cluster| cluster.discovery().to_string()).collect::<Vec<_>>()});
     let mut guess = ask(&[&east]);
-    guess["secret"] = json!("a guess");
+    guess["clusterSecret"] = json!("a guess");
     thief.set_more(guess);
     east.set_more(ask(&[&west]));
     west.set_more(ask(&[&east]));
@@ -273,7 +273,7 @@ fn clusters_find_each_other_even_after_a_move() {
             west.move_clients(0);
         }
         west.start(0);
-        Client::log_in(&west.at(0), "bob", &[]);
+        Client::log_in_as_guest(&west.at(0), "bob");
         Client::log_in(&west.at(0), "ann", &[]).post_all("bob", [number]);
         bob.receive_upto(&mut received, turn + 1);
         let message = &received.messages[turn];
@@ -295,9 +295,8 @@ fn messages_wait_in_one_cluster_and_are_read_in_another() {
     west.set_more(json!({"clusters": {"east": [east_at]}}));
     east.start(0);
     west.start(0);
-    for at in [&east_at, &west_at] {
-        Client::log_in(at, "bob", &[]);
-    }
+    Client::log_in(&west_at, "bob", &[]);
+    Client::log_in_as_guest(&east_at, "bob");
     // A cluster keeps fetching a user's messages for a few seconds after the user disconnects. Restart it to
     // stop that.
     east.kill(0);

@@ -45,6 +45,14 @@ impl Client {
         })
     }
 
+    /// Logs in a user of another cluster, as soon as the server knows and reaches that cluster.
+    pub(crate) fn log_in_as_guest(at: &str, name: &str) -> Self {
+        wait_for(&format!("{name} is a guest at {at}"), || {
+            let mut client = Self::connect(at)?;
+            is_done(&client.ask(user_route(name, user::Action::Access, Vec::new()))?).then_some(client)
+        })
+    }
+
     /// Sends a request and returns its id.
     pub(crate) fn send(&mut self, route: Route) -> i64 {
         self.send_all([route])

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::server::replicated::wait_for_leader;
 use crate::support::{Master, Process, Run, free_ports, localhost, ovid, replace_file, temp_dir, wait_until};
 
-/// The secret that clusters and their clients share.
+/// The secret that clients need for discovery.
 pub(crate) const SECRET: &str = "sesame";
 
 /// The servers of a cluster.
@@ -76,6 +76,8 @@ impl Nodes {
         let mut file = json!({
             "groupTag": self.tag,
             "secret": SECRET,
+            "clusterSecret": "known only to servers",
+            "accounts": {"registration": "open", "groupInvitations": false},
             "discoveryPort": self.discovery.port(),
             "nodes": self.servers.iter().enumerate().map(node).collect::<Vec<_>>(),
         });

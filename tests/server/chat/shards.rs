@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::chat;
 use super::client::{Client, Received, is_done, post, texts};
+use super::{OPEN, chat};
 use crate::server::backups::{assert_refused, lose, wait_for_all_shards};
 use crate::server::boxes::Boxes;
 use crate::support::{Run, free_ports, wait_until};
@@ -34,7 +34,7 @@ impl Chat {
         let Self { boxes, at, attrs } = self;
         let entry = format!(
             r#""chat": {{"type": "messenger", "replicas": 3, {fields}, "boxes": ["{{0}}", "{{1}}", "{{2}}", "{{3}}"],
-            "attrs": {{"clients": {at:?}, "password": {{"memory_kib": 64, "passes": 1}}{attrs}}}}}"#
+            "attrs": {{"clients": {at:?}, "password": {{"memory_kib": 64, "passes": 1}}, {OPEN}{attrs}}}}}"#
         );
         boxes.write(4, &entry);
     }
@@ -65,7 +65,7 @@ fn a_single_box_serves_several_shards() {
     let mut boxes = Boxes::new(1, "");
     let entry = format!(
         r#""chat": {{"type": "messenger", "replicas": 1, "shards": 2, "boxes": ["{{0}}"],
-        "attrs": {{"clients": {at:?}, "password": {{"memory_kib": 64, "passes": 1}}}}}}"#
+        "attrs": {{"clients": {at:?}, "password": {{"memory_kib": 64, "passes": 1}}, {OPEN}}}}}"#
     );
     boxes.write(1, &entry);
     boxes.start(0, &[]);

@@ -123,14 +123,14 @@ fn register_all(shared: &SharedState, clusters: &Clusters, rng: &mut Rng) -> any
     Ok(())
 }
 
-/// Logs a user in, and registers the user if needed.
+/// Logs a user in. In the user's home cluster, registers the user if needed.
 fn log_in(
     shared: &SharedState,
     clusters: &Clusters,
     (user, cluster): (usize, usize),
     rng: &mut Rng,
 ) -> anyhow::Result<BlockingClient> {
-    let mut client = shared.client(user, cluster, true, rng);
+    let mut client = shared.client(user, cluster, shared.plan.users[user].clusters[0] == cluster, rng);
     let limit = Instant::now() + SETUP_TIMEOUT;
     while Instant::now() < limit {
         clusters.check()?;

@@ -63,7 +63,7 @@ use ovid_agent::{
 };
 
 pub(crate) use self::access::{
-    AccessCommand, CodeHash, DOT_SEGMENT, Registration, Restriction, is_dot_segment,
+    AccessCommand, AccountSettings, CodeHash, DOT_SEGMENT, Registration, Restriction, is_dot_segment,
 };
 pub(crate) use self::archive::ARCHIVE_STATUS;
 use self::archive::Archive;
@@ -75,7 +75,7 @@ pub(crate) use self::clusters::{
 };
 pub(crate) use self::discovery::{DISCOVERY_PORT, Discovery, DiscoveryEvent, ServerLoad};
 use self::front::{CLIENTS, Front, INDEX_TOKENS, Turn, Waiter};
-use self::irc::Interfaces;
+use self::irc::{Interfaces, short_tag};
 pub(crate) use self::key::ClusterIdentity;
 pub use self::key::ClusterKey;
 pub use self::message::MessengerMessage;

@@ -5,9 +5,9 @@
 //! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
 //! never acknowledges messages.
 //!
-//! The seed decides whether there are one or two clusters. With two, users log in to both and move between
-//! them, and the clusters are sometimes partitioned. At the end one cluster may become permanently
-//! unreachable, and all users then move to the other.
+//! The seed decides whether there are one or two clusters. With two, each user registers in one, is a guest
+//! in the other and moves between them, and the clusters are sometimes partitioned. At the end one cluster
+//! may become permanently unreachable, and all users then move to the other.
 //!
 //! The checkers see only what users observe on their connections and in responses.
 
@@ -43,7 +43,7 @@ use self::checkers::{
 use self::journal::{CurrentClients, Journal, Observation};
 use self::node::{Node, Server};
 use self::user::{Identity as UserIdentity, Kind, User};
-use crate::service::Messenger;
+use crate::service::{AccountSettings, Messenger};
 
 /// The scenario `messenger`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -127,8 +127,6 @@ struct Setting {
     quirks: bool,
     /// Whether IRC and HTTP clients are served.
     gateways: bool,
-    /// The devices of users who register in one cluster only and are guests in the other.
-    guests: &'static [u32],
     calendars: CalendarSetting,
 }
 
@@ -150,8 +148,6 @@ const HTTP_PORT: u16 = 8080;
 const GROUP: &str = "g0";
 /// The user who is sometimes deleted. This user has a single native client and is in no group.
 const DELETED_USER: &str = "u4";
-/// The devices of users who may be guests: one with a native client, and one with a class client.
-const GUESTS: [u32; 2] = [2, 3];
 /// The session on which the scenario sends commands to the simulated users.
 const COMMANDER: Session = Session(1);
 /// The largest clock drift, in parts per million.
@@ -200,7 +196,6 @@ impl Setting {
             quirks: rng.index(4) == 0,
             gateways: false,
             calendars: CalendarSetting { sets: [0, 3, 10][rng.index(3)], reads_once: false },
-            guests: if clusters > 1 && rng.index(3) > 0 { &GUESTS } else { &[] },
         }
     }
 
@@ -246,7 +241,7 @@ fn users(plan: &Plan, setting: &Setting) -> Vec<UserIdentity> {
         name: name(device),
         kind: if device % 3 == 2 { Kind::Class } else { Kind::Native },
         servers: servers.clone(),
-        home: setting.guests.contains(&device).then_some(Peer(device).index() % clusters),
+        home: Peer(device.max(1)).index() % clusters,
         makes: (device == 0).then(|| (GROUP.to_owned(), members.clone())),
     };
     (0..count).map(identity).collect()
@@ -313,7 +308,8 @@ impl Chat {
         let attrs = serde_json::json!({
             "clients": address(peer).to_string(),
             "group_tag": TAGS[cluster],
-            "secret": "open sesame",
+            "cluster_secret": "open sesame",
+            "accounts": AccountSettings::UNRESTRICTED,
             "clusters": others.collect::<SortedMap<_, _>>(),
             "quirks": self.setting.quirks,
             "password": {"memory_kib": 8, "passes": 1},

@@ -20,8 +20,7 @@ pub(super) struct ClusterTimes {
 pub(super) fn measure(clusters: &[Cluster], options: &Options) -> anyhow::Result<ClusterTimes> {
     let (home, abroad) = clusters.split_first().expect("there is at least one cluster");
     let users: Vec<String> = (1..=abroad.len()).map(|place| format!("traveller-{place}")).collect();
-    // Each user is registered both in the sender's cluster and in one remote cluster, but stays connected
-    // only to the remote one.
+    // Each user is registered in the sender's cluster, but stays connected only to a remote one, as a guest.
     let mut homes = ClientPool::new()?;
     for user in &users {
         homes.add_client(home, 0, user)?;

@@ -66,7 +66,8 @@ impl Service for Chat {
                 "log": {"members": members},
                 "clients": at(place.client_port).to_string(),
                 "group_tag": self.tag,
-                "secret": SECRET,
+                "cluster_secret": SECRET,
+                "accounts": crate::service::AccountSettings::UNRESTRICTED,
                 // Make password hashing cheap, because the benchmark is meant to measure only messages.
                 "password": {"memory_kib": 8, "passes": 1},
                 "limits": {"unread_max": MESSAGES_MAX, "history_max": MESSAGES_MAX},

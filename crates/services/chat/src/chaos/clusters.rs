@@ -14,6 +14,7 @@ use ovid_testbed::chaos::{Options, check_port_range, control_of, create_folder};
 use serde_json::{Value, json};
 
 use super::plan::TAGS;
+use crate::service::AccountSettings;
 
 /// The addresses and ports of all servers.
 #[derive(Clone, Copy, Debug)]
@@ -143,7 +144,8 @@ impl AddressPlan {
         ask.dedup();
         json!({
             "groupTag": TAGS[cluster],
-            "secret": "a secret of both clusters",
+            "clusterSecret": "a secret of both clusters",
+            "accounts": AccountSettings::UNRESTRICTED,
             "discoveryPort": self.discovery_port(cluster),
             "nodes": (0..self.servers).map(node).collect::<Vec<_>>(),
             "clusters": {TAGS[other]: servers},
@@ -157,7 +159,7 @@ impl AddressPlan {
         let clients: Vec<SocketAddr> = (0..self.servers).map(|server| self.clients(0, server)).collect();
         let mut grid = json!({"chat": {
             "type": "messenger", "replicas": self.servers.min(3), "shards": shards, "boxes": boxes,
-            "attrs": {"clients": clients, "group_tag": TAGS[0]},
+            "attrs": {"clients": clients, "group_tag": TAGS[0], "accounts": AccountSettings::UNRESTRICTED},
         }});
         for (number, on) in boxes.into_iter().enumerate() {
             grid[format!("box-{number}")] =

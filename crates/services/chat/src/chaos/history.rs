@@ -375,7 +375,7 @@ impl History {
     }
 
     /// Checks that a message is not already marked as read when the user first receives it. Skips users who
-    /// are registered in both clusters, because they may have read it in the other cluster.
+    /// log in to both clusters, because they may have read it in the other cluster.
     fn check_unread(&mut self, id: MessageId, user: usize, place: Place) {
         let plan = Arc::clone(&self.plan);
         let [cluster] = plan.users[user].clusters[..] else { return };

@@ -21,8 +21,8 @@ pub(crate) struct Plan {
 pub(crate) struct Person {
     /// The user's name, which is the same in all clusters.
     pub name: String,
-    /// The clusters in which the user is registered. A user who is registered in both moves back and forth
-    /// between them.
+    /// The user's clusters. The first is the user's home. A user who has both moves back and forth between
+    /// them.
     pub clusters: Vec<usize>,
     /// Whether the user acknowledges messages only occasionally instead of immediately.
     pub is_lazy: bool,
@@ -46,7 +46,7 @@ pub(crate) enum To {
 }
 
 impl Plan {
-    /// Creates a plan with `users` users. Every fourth user is registered in both clusters. Each cluster has
+    /// Creates a plan with `users` users. Every fourth user logs in to both clusters. Each cluster has
     /// two groups, and each group leaves out some of the cluster's users.
     pub(crate) fn new(users: usize) -> Self {
         let person = |number: usize| {

@@ -1,5 +1,5 @@
-//! The simulated users of a fault injection run. Each user has a thread, and one client for each cluster in
-//! which the user is registered.
+//! The simulated users of a fault injection run. Each user has a thread, and one client for each of the
+//! user's clusters.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};

@@ -11,11 +11,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use data_encoding::HEXLOWER;
 use ovid_agent::private;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::printable;
-use ovid_grid::grid::random_seed;
+use ovid_grid::grid::{random_bytes, random_seed};
 use ovid_server::reactor::Trust;
 use ovid_testbed::bench::groups::{self, Folder, Group};
 use serde_json::{Value, json};
@@ -23,6 +24,7 @@ use serde_json::{Value, json};
 use crate::blocking::{BlockingClient, ClientEvent, ClientOptions, Recipient};
 use crate::proto::Message;
 use crate::proto::message::Type;
+use crate::service::AccountSettings;
 
 #[derive(Debug, Args)]
 pub struct DemoArgs {
@@ -106,16 +108,13 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     say(&format!("five servers run in two clusters, east and west; their logs are in {}", folder.display()))?;
     let mut clients = Vec::new();
     for (name, cluster) in USERS.into_iter().zip(&CLUSTERS) {
-        // Register both users in both clusters, so that each can log in to either cluster with a local
-        // account.
+        let (client, at) = log_in(args.base_port, cluster, name, trust.as_ref(), &servers)?;
+        // A guest's log-in is retried until the clusters have found each other, whereas a message to an
+        // unknown name would be refused.
         for other in CLUSTERS.iter().filter(|other| other.tag != cluster.tag) {
             log_in(args.base_port, other, name, trust.as_ref(), &servers)?;
         }
-        let (client, at) = log_in(args.base_port, cluster, name, trust.as_ref(), &servers)?;
-        say(&format!(
-            "{name} is registered in both clusters, and logged in to the server {at} of {}",
-            cluster.tag
-        ))?;
+        say(&format!("{name} is registered in {}, and logged in to its server {at}", cluster.tag))?;
         clients.push(client);
     }
     let [alice, bob] = &mut clients[..] else { bail!("expected two users") };
@@ -144,9 +143,11 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
 fn start(args: &DemoArgs, folder: &Path) -> anyhow::Result<Vec<(String, Group)>> {
     let program = std::env::current_exe().context("cannot find the ovid executable")?;
     let mut servers = Vec::new();
+    let cluster_secret = HEXLOWER.encode(&random_bytes()?[..16]);
     for (cluster, other) in CLUSTERS.iter().zip(CLUSTERS.iter().rev()) {
         let path = folder.join(format!("{}.json", cluster.tag));
         let mut nodes = nodes(args.base_port, cluster, other);
+        nodes["clusterSecret"] = json!(cluster_secret);
         if args.tls {
             nodes["tls"] = json!("tls");
         }
@@ -181,6 +182,8 @@ fn nodes(base_port: u16, cluster: &Cluster, other: &Cluster) -> Value {
     json!({
         "groupTag": cluster.tag,
         "secret": "a secret of both clusters",
+        // Anyone who runs the demonstration may join it.
+        "accounts": AccountSettings::UNRESTRICTED,
         "discoveryPort": discovery_port(base_port, cluster),
         "nodes": cluster.servers.clone().map(node).collect::<Vec<_>>(),
         "clusters": {other.tag: servers},
@@ -196,7 +199,7 @@ fn discovery_port(base_port: u16, cluster: &Cluster) -> u16 {
     base_port + 16 + u16::from(cluster.servers.start > 0)
 }
 
-/// Waits until the cluster is ready, and logs a user in. Registers the user if needed.
+/// Waits until the cluster is ready, and logs a user in. Registers the user if needed, and only at home.
 fn log_in(
     base_port: u16,
     cluster: &Cluster,
@@ -205,8 +208,10 @@ fn log_in(
     servers: &[(String, Group)],
 ) -> anyhow::Result<(BlockingClient, SocketAddr)> {
     let at = cluster.servers.clone().map(|number| client_at(base_port, number)).collect();
+    let register =
+        USERS.into_iter().zip(&CLUSTERS).any(|(user, home)| user == name && home.tag == cluster.tag);
     let options =
-        ClientOptions { register: true, log_in: LOG_IN_TIMEOUT, ..ClientOptions::new(name, PASSWORD, at) };
+        ClientOptions { register, log_in: LOG_IN_TIMEOUT, ..ClientOptions::new(name, PASSWORD, at) };
     let mut client = BlockingClient::new(options, Rng::new(random_seed()));
     if let Some(trust) = trust {
         client = client.trusting(trust.clone());

@@ -10,6 +10,7 @@ use data_encoding::HEXLOWER;
 use ovid_grid::grid::{random_bytes, shell_quote, show};
 
 use super::NODES_FILE;
+use crate::service::AccountSettings;
 
 #[derive(Debug, Args)]
 pub struct InitArgs {
@@ -23,12 +24,14 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     // Clients know the first secret, so it must not be the one that lets other clusters fetch messages.
     let secret = HEXLOWER.encode(&random_bytes()?[..16]);
     let cluster_secret = HEXLOWER.encode(&random_bytes()?[..16]);
+    let AccountSettings { registration, password_length_min, group_invitations } = AccountSettings::default();
+    let registration = serde_json::to_string(&registration)?;
     let text = format!(
         r#"{{
   "groupTag": "chat",
   "secret": "{secret}",
   "clusterSecret": "{cluster_secret}",
-  "accounts": {{"registration": "invitation", "passwordLengthMin": 8, "groupInvitations": true}},
+  "accounts": {{"registration": {registration}, "passwordLengthMin": {password_length_min}, "groupInvitations": {group_invitations}}},
   "nodes": [
     {{"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201}},
     {{"id": 2, "host": "127.0.0.1", "internalPort": 4102, "clientPort": 4202}},

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use log::warn;
-use ovid_agent::Registry;
+use ovid_agent::{Registry, private};
 use ovid_grid::grid::{RunArgs, read_as, run_box};
 use ovid_grid::nodes::{ServeOptions, address_of, configuration_of, resolve_all};
 use ovid_server::cli::names::resolve_own_address;
@@ -55,6 +55,9 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         let known: Vec<&str> = nodes.nodes.iter().map(|node| node.id.as_str()).collect();
         bail!("{} names no server {:?}; it names {}", args.nodes.display(), args.id, known.join(", "));
     };
+    if let Some(exposure) = nodes.cluster_secret.as_ref().and_then(|_| private::exposure(&args.nodes)) {
+        warn!("chat: \"clusterSecret\" gives access to every user's messages, and {exposure}");
+    }
     // Whether encryption is required depends on this server's IP address, so resolve its host name first.
     resolve_own_address(SocketAddr::new(address_of(&own.host)?, own.internal_port));
     let options = ServeOptions { quirks: args.class_client_quirks, plain: args.plain };
@@ -129,7 +132,7 @@ fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<(
             node.host
         );
     }
-    if nodes.secret.is_some() && nodes.discovery_port.is_some() {
+    if nodes.cluster_secret.is_some() && nodes.discovery_port.is_some() {
         warn!(
             "chat: {file} enables discovery, whose datagrams are not encrypted: \
              an eavesdropper learns the secret that lets other clusters read messages; \

@@ -19,28 +19,41 @@ use super::file_import::SourceKey;
 use super::{ConversationId, UserId};
 
 /// Who may register.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Registration {
-    #[default]
     Open,
     /// Only people who have an invitation code.
     Invitation,
     Closed,
 }
 
-/// The attribute `accounts`. The defaults restrict nothing.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
+/// The attribute `accounts`. A server applies it before it proposes a record, or copies it into the record,
+/// so servers with different settings still reach the same state.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct AccountSettings {
+pub(crate) struct AccountSettings {
     /// The registration mode, unless an admin has overridden it.
-    pub(super) registration: Registration,
+    pub(crate) registration: Registration,
     /// The minimum length of a new password, in characters.
     #[serde(alias = "passwordLengthMin")]
-    pub(super) password_length_min: usize,
+    pub(crate) password_length_min: usize,
     /// Whether adding a user to a group only invites them.
     #[serde(alias = "groupInvitations")]
-    pub(super) group_invitations: bool,
+    pub(crate) group_invitations: bool,
+}
+
+impl AccountSettings {
+    /// No restrictions, for simulations, benchmarks and chaos runs, whose users register themselves.
+    pub(crate) const UNRESTRICTED: Self =
+        Self { registration: Registration::Open, password_length_min: 0, group_invitations: false };
+}
+
+impl Default for AccountSettings {
+    /// The values of absent keys, which `ovid chat init` also writes.
+    fn default() -> Self {
+        Self { registration: Registration::Invitation, password_length_min: 8, group_invitations: true }
+    }
 }
 
 /// The hash of an invitation code. Codes are random, so a fast hash suffices.

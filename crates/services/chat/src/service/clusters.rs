@@ -1,8 +1,8 @@
 //! Federation: discovers other clusters, fetches the messages that wait there for users who are online here,
 //! and lets other clusters fetch messages in the same way.
 //!
-//! **Problem.** A user may be online in one cluster while others send to the same name in another. Wherever
-//! the user is online, they must receive the messages waiting in every cluster, exactly once. A cluster that
+//! **Problem.** A user may be online in one cluster while others write to them in another. Wherever the
+//! user is online, they must receive the messages waiting in every cluster, exactly once. A cluster that
 //! is down must not delay anyone.
 //!
 //! **State.** Clusters and their addresses come from the configuration, from discovery, and from the clusters
@@ -38,7 +38,8 @@
 //!   duplicate.
 //! - A re-created cluster counts as a different cluster, even with the same tag, because import progress is
 //!   tracked by cluster identity.
-//! - A user who registers a freed name fetches nothing that was sent to its previous owner (`owner.rs`).
+//! - A message is fetched only for the account that it was written to, never for another account with the
+//!   same name (`owner.rs`).
 //! - Messages from another cluster are never forwarded, neither back nor to a third cluster.
 //! - Each subscription has a limit on messages in flight.
 //!

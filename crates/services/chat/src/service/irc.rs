@@ -41,6 +41,7 @@ use ovid_irc::web_client::WebFrontEnd;
 use ovid_irc::wire::Reply;
 use ovid_irc::{Cap, Events, Irc, Moment, Rules, Service};
 
+pub(crate) use self::names::short_tag;
 use self::session::Session;
 use super::front::{Front, InternalOutput, Turn};
 use super::settings::Settings;
@@ -297,8 +298,8 @@ fn rules(group_tag: &str) -> Rules {
         "/quote PASSWORD old :new changes your password.",
     ];
     Rules {
-        server: format!("{}.chat", names::short_tag(group_tag)).into(),
-        network: names::short_tag(group_tag).into(),
+        server: format!("{}.chat", short_tag(group_tag)).into(),
+        network: short_tag(group_tag).into(),
         greeting: greeting.map(str::to_owned).to_vec(),
         channel_modes: ["b", "k", "l", "ins"],
         prefixes: &[('o', '@')],

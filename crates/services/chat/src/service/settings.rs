@@ -245,6 +245,12 @@ mod tests {
             (settings.advertise, settings.limits),
             (None, Limits { history_max: u64::MAX, ..Limits::default() })
         );
+        let safe = serde_json::json!({
+            "registration": "invitation", "password_length_min": 8, "group_invitations": true,
+        });
+        assert_eq!(serde_json::json!(settings.accounts), safe);
+        let partial: AccountSettings = serde_json::from_str(r#"{"passwordLengthMin": 8}"#).expect("valid");
+        assert_eq!(serde_json::json!(partial), safe);
         assert_eq!(error("{}"), "attrs.clients: is required but missing");
         assert!(error(r#"{"clients": "here"}"#).contains("such as 127.0.0.1:4001"));
         assert!(error(r#"{"clients": "127.0.0.1:1", "advertise": "chat"}"#).contains("host:port"));

@@ -32,3 +32,13 @@ impl Disk {
 fn row((key, value): (&Bytes, &Bytes)) -> Row {
     Row { key: key.clone(), value: Some(value.clone()) }
 }
+
+/// Lifts the restrictions on accounts that a test has not set itself.
+pub(super) fn lift_restrictions(attrs: &mut ovid_agent::Attrs) {
+    let mut accounts = serde_json::json!(super::AccountSettings::UNRESTRICTED);
+    for (name, value) in attrs.0.get("accounts").and_then(serde_json::Value::as_object).into_iter().flatten()
+    {
+        accounts[name] = value.clone();
+    }
+    attrs.0.insert("accounts".to_owned(), accounts);
+}

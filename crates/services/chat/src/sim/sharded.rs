@@ -72,15 +72,8 @@ pub(super) struct ShardedChat {
 
 impl ShardedChat {
     pub(super) fn new(plan: &Plan) -> Self {
-        let setting = Setting {
-            clusters: 1,
-            moves: 0,
-            parts: 0,
-            lost: None,
-            quirks: false,
-            guests: &[],
-            ..Setting::of(plan)
-        };
+        let setting =
+            Setting { clusters: 1, moves: 0, parts: 0, lost: None, quirks: false, ..Setting::of(plan) };
         let servers = plan.servers.saturating_sub(SHARDS * SERVERS);
         let mut chat = Chat::new(&Plan { servers, ..plan.clone() }, setting, |messenger| messenger);
         // Disable the fault that moves servers and their disks to other addresses, because fronts have no
@@ -131,6 +124,7 @@ impl ShardedChat {
         let attrs = json!({
             "clients": address(peer).to_string(),
             "group_tag": TAGS[0],
+            "accounts": crate::service::AccountSettings::UNRESTRICTED,
             "password": {"memory_kib": 8, "passes": 1},
             "limits": {"open_bytes_max": self.chat.setting.open_bytes_max},
         });

@@ -216,7 +216,7 @@ fn the_correct_chat_passes_all_checks_and_runs_cover_all_features() {
         for seen in chat.journal.borrow().iter() {
             let is_away = |name: &str, cluster: usize| {
                 let mut users = chat.users.iter().filter(|user| user.name == name);
-                users.any(|user| user.home.is_some_and(|home| home != cluster))
+                users.any(|user| user.home != cluster)
             };
             let what = match seen {
                 Observation::LoggedIn { user, cluster, .. } if is_away(user, *cluster) => "guests",

@@ -42,8 +42,8 @@ pub(super) struct Identity {
     pub(super) kind: Kind,
     /// The addresses of the servers in each cluster.
     pub(super) servers: Vec<Vec<SocketAddr>>,
-    /// If set, the user registers only in this cluster, and logs in to the other one as a guest.
-    pub(super) home: Option<usize>,
+    /// The cluster in which the user registers. In the other one, the user is a guest.
+    pub(super) home: usize,
     /// A group that the user creates in each cluster, and the members to add.
     pub(super) makes: Option<(String, Vec<String>)>,
 }
@@ -150,7 +150,7 @@ impl Observer {
     fn new(who: Identity, rng: &mut Rng, journal: &Journal, current_clients: &CurrentClients) -> Self {
         let clusters = who.servers.len();
         let drawn = rng.index(clusters);
-        let cluster = if is_known(&who, journal) { drawn } else { who.home.unwrap_or(drawn) };
+        let cluster = if is_known(&who, journal) { drawn } else { who.home };
         let tour = (0..clusters).filter(|other| *other != cluster).collect();
         let (journal, current_clients) = (Rc::clone(journal), Rc::clone(current_clients));
         let client = new_client(&current_clients, who.device);
@@ -159,7 +159,7 @@ impl Observer {
 
     /// Whether the user should register in the current cluster, as opposed to logging in as a guest.
     fn registers(&self) -> bool {
-        self.who.home.is_none_or(|home| home == self.cluster)
+        self.who.home == self.cluster
     }
 
     /// Whether the user can log in to every cluster. A guest must first register in their home cluster.
@@ -248,8 +248,8 @@ impl Observer {
 }
 
 fn is_known(who: &Identity, journal: &Journal) -> bool {
-    let is_home = |seen: &Observation| matches!(seen, Observation::LoggedIn { user, cluster, .. } if *user == who.name && Some(*cluster) == who.home);
-    who.home.is_none() || journal.borrow().iter().any(is_home)
+    let is_home = |seen: &Observation| matches!(seen, Observation::LoggedIn { user, cluster, .. } if *user == who.name && *cluster == who.home);
+    journal.borrow().iter().any(is_home)
 }
 
 fn new_client(current_clients: &CurrentClients, device: Peer) -> ClientId {

@@ -6,6 +6,7 @@
 //! {
 //!   "groupTag": "east",
 //!   "secret": "open sesame",
+//!   "clusterSecret": "known only to servers",
 //!   "discoveryPort": 8888,
 //!   "nodes": [
 //!     {"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201},
@@ -19,12 +20,12 @@
 //! ```
 //!
 //! Optional fields:
-//! - `secret`, which is shared with clients and other clusters, and `clusterSecret`, which is shared with
-//!   other clusters only.
+//! - `secret`, which clients need for discovery.
+//! - `clusterSecret`, which only other clusters know. `clusters` and `ask` need it.
 //! - `discoveryPort`: 8888 by default. With `tls` and without `ask`, discovery is off by default.
 //! - `clusters`: the client addresses of other clusters' servers.
 //! - `ask`: the discovery ports of other clusters.
-//! - `accounts`: restrictions on registration, passwords and groups.
+//! - `accounts`: the rules for registration, passwords and groups.
 //! - `archive` (a database URL), `log` (to keep the replicated log in NATS JetStream), `backup` and `tls`.
 //!
 //! Keys ignore case, `-` and `_`, and some have aliases (`nodeId`, `address`, `group`, `servers`).
@@ -52,10 +53,9 @@ use super::{BOX_TYPE, Format, TlsSettings, json, toml};
 pub struct Nodes {
     /// The name of the cluster.
     pub group_tag: String,
-    /// The secret shared with clients and other clusters. Without it, the cluster has no peer clusters and
-    /// cannot be discovered.
+    /// The secret shared with clients. Without it, they cannot discover the cluster.
     pub secret: Option<String>,
-    /// A secret that is shared with other clusters but not with clients.
+    /// The secret shared with other clusters. Without it, the cluster has no peer clusters.
     pub cluster_secret: Option<String>,
     /// The UDP port on which the leader answers clients' discovery requests. These datagrams are unencrypted
     /// and contain the secret, so a cluster with TLS must enable discovery explicitly.
@@ -282,7 +282,7 @@ mod tests {
     }
 
     const EAST: &str = r#"{
-        "groupTag": "east", "secret": "sesame",
+        "groupTag": "east", "secret": "sesame", "clusterSecret": "hush",
         "nodes": [
             {"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201},
             {"id": "two", "host": "localhost", "internalPort": 4102, "clientPort": 4202}
@@ -309,10 +309,20 @@ mod tests {
         assert_eq!(json["chat-two"]["attrs"]["clusters"], json!({"west": ["127.0.0.1:4204"]}));
         assert_eq!(json["chat-1"]["attrs"]["ask"], json!(["[::1]:8889"]));
         assert_eq!(json["chat-1"]["attrs"]["discovery"], "127.0.0.1:8888");
-        let apart = EAST.replace("\"secret\": ", "\"clusterSecret\": \"hush\", \"secret\": ");
-        let Ok(apart) = read_nodes(&apart, Format::Json).expect("valid").configuration(true, false, resolve);
-        let attrs = &apart["chat-1"]["attrs"];
+        let attrs = &json["chat-1"]["attrs"];
         assert_eq!((&attrs["secret"], &attrs["cluster_secret"]), (&json!("sesame"), &json!("hush")));
+    }
+
+    #[test]
+    fn other_clusters_need_a_secret_that_clients_do_not_know() {
+        for (text, expected) in [
+            (EAST.replace(" \"clusterSecret\": \"hush\",", ""), "1:1: clusterSecret: is missing; "),
+            (EAST.replace("hush", "sesame"), "2:66: clusterSecret: equals \"secret\""),
+        ] {
+            let found = errors(&text);
+            assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
+            assert!(found[0].contains("give all clusters the same") && !found[0].contains("sesame"));
+        }
     }
 
     #[test]
@@ -364,6 +374,7 @@ mod tests {
         let toml = r#"
             group_tag = "east"
             Secret = "sesame"
+            cluster-secret = "hush"
             ask = ["[::1]:8889"]
             [[servers]]
             nodeId = 1
@@ -447,8 +458,8 @@ mod tests {
         }"#;
         let found = errors(text);
         let expected = [
+            "1:1: clusterSecret: is missing",
             "1:1: groupTag: is missing",
-            "1:1: secret: is missing; connecting to other clusters requires a shared secret",
             "3:17: nodes.0.clientPort: is missing",
             "3:56: nodes.0.internalPort: expected a port, a whole number from 1 to 65535, found 70000",
             "4:35: nodes.1.host: expected a non-empty string, found a string",

@@ -11,12 +11,15 @@ pub(crate) struct AccountQuery {
     pub token: u64,
     /// The name of the user.
     pub user: String,
-    /// The tag of the only cluster to ask, or `None` to ask all clusters.
+    /// The tag of the only cluster to ask, possibly as IRC shows it, or `None` to ask all clusters.
     pub only: Option<String>,
     /// The hash of the password that the user supplied, if the query is a password check.
     pub proof: Option<String>,
     /// Whether to wait for responses even from clusters that were recently unreachable.
     pub waits: bool,
+    /// Whether the user counts as found only if no second cluster has an account with the name. Otherwise the
+    /// first cluster that has one decides.
+    pub must_be_unique: bool,
 }
 
 /// The combined response of other clusters to an [`AccountQuery`].

@@ -1,15 +1,17 @@
-//! Prevents a user who registers a freed name from fetching the messages of its previous owner.
+//! Decides whose messages another cluster may fetch: only those of the account that it names.
 //!
-//! A subscription identifies its user by name, which is ambiguous: after an account is deleted in its home
-//! cluster, other clusters may still hold a guest entry for it. A subscription therefore also identifies the
-//! account. The field `account` holds the user's id, and `login` holds the identity of the home cluster.
-//! Older servers neither send nor read these fields.
+//! A name is ambiguous. Two clusters may each have registered it before they were joined, and after an
+//! account is deleted in its home cluster, other clusters may still hold a guest entry for it. A subscription
+//! therefore also identifies the account. The field `account` holds the user's id in the home cluster, and
+//! `login` holds that cluster's identity.
+//!
+//! A user without a password has no account to name, because anyone may use such a name. A request that names
+//! no account, as those of the 2017 chat's servers, gets only the messages of such users.
 
 use crate::proto::{Account, Login, Route};
 use crate::service::{ClusterIdentity, Command, Home, State, UserId};
 
-/// Adds the account of `user` to a subscription. Adds nothing for a user without a password, because anyone
-/// may use such a name.
+/// Adds the account of `user` to a subscription, unless the user has no password.
 pub(super) fn with_account(subscription: Route, user: UserId, state: &State) -> Route {
     let known = state.user(user).filter(|user| !user.hash.is_empty());
     let Some((user, (cluster, id))) = known.zip(account(user, state)) else { return subscription };
@@ -20,19 +22,31 @@ pub(super) fn with_account(subscription: Route, user: UserId, state: &State) -> 
     }
 }
 
-/// Returns the account id in `subscription` if that account has the same home cluster as `user` but a
-/// different id.
-pub(super) fn other_account(subscription: &Route, user: UserId, state: &State) -> Option<UserId> {
-    let (cluster, id) = account(user, state)?;
-    let theirs = UserId(subscription.account.as_ref()?.id?);
-    (subscription.login.as_ref()?.cluster() == cluster.0.as_slice() && theirs != id).then_some(theirs)
+/// Whether `subscription` is made for the account of `user`.
+pub(super) fn is_owner(subscription: &Route, user: UserId, state: &State) -> bool {
+    match named_account(subscription) {
+        Some(named) => account(user, state) == Some(named),
+        None => is_public(user, state),
+    }
 }
 
-/// The command that deletes `guest` and gives their name to the account `id`, if that account is newer.
-pub(super) fn replacement(guest: UserId, id: UserId, state: &State) -> Option<Command> {
-    let cluster = state.home(guest).filter(|home| home.user < id)?.cluster.clone();
+/// Whether anyone may use the name of `user`, who has no password.
+pub(super) fn is_public(user: UserId, state: &State) -> bool {
+    state.user(user).is_some_and(|user| user.hash.is_empty())
+}
+
+/// The command that deletes `guest` and gives their name to the account in `subscription`, if that is a newer
+/// account of the guest's home cluster.
+pub(super) fn replacement(subscription: &Route, guest: UserId, state: &State) -> Option<Command> {
+    let (identity, id) = named_account(subscription)?;
+    let home = state.home(guest).filter(|home| home.cluster.identity == Some(identity) && home.user < id)?;
     let name = state.user(guest)?.name.to_string();
-    Some(Command::Vouch { name, home: Home { cluster, user: id }, hash: None })
+    Some(Command::Vouch { name, home: Home { cluster: home.cluster.clone(), user: id }, hash: None })
+}
+
+fn named_account(subscription: &Route) -> Option<(ClusterIdentity, UserId)> {
+    let cluster = ClusterIdentity::of(subscription.login.as_ref()?.cluster())?;
+    Some((cluster, UserId(subscription.account.as_ref()?.id?)))
 }
 
 /// The identity of a user's home cluster, and the user's id there.

@@ -115,7 +115,8 @@ impl Publisher {
         let answer = packet(&self.settings, secret, Mode::Response, &self.settings.own);
         let Some(answer) = answer.filter(|_| knows && fits && self.sessions.len() < SESSIONS_MAX) else {
             if log_throttle::should_log(&mut self.counts.refused) {
-                warn!("messenger: refused a peer that identifies itself as another cluster peer={peer}");
+                let remedy = if knows { "" } else { ": give all clusters the same \"clusterSecret\"" };
+                warn!("messenger: refused a peer that claims to be another cluster peer={peer}{remedy}");
             }
             return false;
         };
@@ -205,13 +206,13 @@ impl Publisher {
     }
 
     /// Handles a class server's request to pull a user's unread messages. The class server gets a response
-    /// even if there are none.
+    /// even if there are none. It has no credential, so it gets nothing of a user who has a password.
     fn pull<M>(&mut self, conn: Conn, request: &Route, name: &str, state: &State, out: &mut Outbox<M>) {
         out.outside(NetworkRequest::pace(conn));
         let before = self.marks.len();
         self.mark_pulled_as_read(conn);
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        let Some(user) = find_unbanned(state, name) else {
+        let Some(user) = find_unbanned(state, name).filter(|user| owner::is_public(*user, state)) else {
             return out.outside(NetworkRequest::Frames {
                 conn,
                 bytes: frame(&pulled(request.id, name, Vec::new())),
@@ -281,9 +282,9 @@ impl Publisher {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         let mut found = find_unbanned(state, name);
         if let Some(user) = found
-            && let Some(id) = owner::other_account(request, user, state)
+            && !owner::is_owner(request, user, state)
         {
-            self.replacements.extend(owner::replacement(user, id, state));
+            self.replacements.extend(owner::replacement(request, user, state));
             found = None;
         }
         let full = session.feeds.len() >= FEEDS_MAX;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use ovid_agent::{Mistake, SecretText, Setup};
 
-/// A secret shared by clusters and their clients. It is never displayed.
+/// A secret that a cluster shares with its clients or with other clusters. It is never displayed.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct SharedSecret(SecretText);
 
@@ -40,8 +40,8 @@ pub(crate) struct ClusterSettings {
     pub group_tag: String,
     /// The secret that clients need for discovery. If it is unset, clients cannot discover servers.
     pub secret: Option<SharedSecret>,
-    /// The secret that other clusters must present. It gives access to every user's messages, which is
-    /// why it can differ from the secret that clients know.
+    /// The secret that other clusters must present. It gives access to every user's messages, so it
+    /// differs from the secret that clients know. If it is unset, there are no other clusters.
     pub between: Option<SharedSecret>,
     /// The UDP address on which the leader answers discovery requests from clients and clusters.
     pub discovery: Option<SocketAddr>,
@@ -62,7 +62,11 @@ impl ClusterSettings {
         let group_tag: String = setup.attr_or("group_tag", GROUP_TAG_DEFAULT.to_owned())?;
         check_tag(&group_tag).map_err(|what| Mistake::in_attr("group_tag", what))?;
         let secret = secret(setup, "secret")?;
-        let between = self::secret(setup, "cluster_secret")?.or_else(|| secret.clone());
+        let between = self::secret(setup, "cluster_secret")?;
+        if between.is_some() && between == secret {
+            let what = format!("equals \"secret\", so clients could read everyone's messages: {OWN_SECRET}");
+            return Err(Mistake::in_attr("cluster_secret", what));
+        }
         let discovery = setup.attr::<String>("discovery")?;
         let discovery = discovery.map(|text| address("discovery", &text)).transpose()?;
         let mut clusters = BTreeMap::new();
@@ -86,16 +90,15 @@ impl ClusterSettings {
         if ask.len() > ASK_MAX {
             return Err(Mistake::in_attr("ask", format!("expected at most {ASK_MAX} addresses")));
         }
-        let needs_secret = [
-            ("discovery", discovery.is_some()),
-            ("clusters", !clusters.is_empty()),
-            ("ask", !ask.is_empty()),
-        ];
-        for (name, there) in needs_secret {
-            if there && between.is_none() {
-                let what = "needs the attribute \"secret\", which clients and other clusters have to know";
+        for (name, is_set) in [("clusters", !clusters.is_empty()), ("ask", !ask.is_empty())] {
+            if is_set && between.is_none() {
+                let what = format!("other clusters need their own secret: {OWN_SECRET}");
                 return Err(Mistake::in_attr(name, what));
             }
+        }
+        if discovery.is_some() && secret.is_none() && between.is_none() {
+            let what = "needs the attribute \"secret\" for clients, or \"cluster_secret\" for other clusters";
+            return Err(Mistake::in_attr("discovery", what));
         }
         if !ask.is_empty() && discovery.is_none() {
             let what = "needs the attribute \"discovery\", the address from which other clusters are polled";
@@ -137,6 +140,8 @@ fn address(name: &str, text: &str) -> Result<SocketAddr, Mistake> {
     }
 }
 
+/// The remedy for a missing or unsafe `cluster_secret`.
+const OWN_SECRET: &str = "give all clusters the same random \"cluster_secret\", and tell it to no client";
 /// The default cluster tag.
 const GROUP_TAG_DEFAULT: &str = "chat";
 /// The longest tag of a cluster, in bytes.
@@ -175,16 +180,14 @@ mod tests {
     fn all_attributes_are_read() {
         let settings = configured(
             r#"{"group_tag": "east", "secret": "s", "discovery": "127.0.0.1:8888", "ask": ["127.0.0.2:8888"],
-                "clusters": {"west": ["10.0.0.1:4001", "[::1]:4002"]}}"#,
+                "cluster_secret": "t", "clusters": {"west": ["10.0.0.1:4001", "[::1]:4002"]}}"#,
         )
         .expect("valid settings");
         assert_eq!(settings.group_tag, "east");
         assert_eq!(settings.clusters["west"].len(), 2);
         assert!(settings.secret.is_some_and(|secret| secret.is("s")));
-        assert!(settings.between.is_some_and(|secret| secret.is("s")), "cluster_secret defaults to secret");
-        let two = configured(r#"{"secret": "s", "cluster_secret": "t"}"#).expect("valid settings");
-        assert!(two.secret.is_some_and(|secret| secret.is("s")));
-        assert!(two.between.is_some_and(|secret| secret.is("t")));
+        assert!(settings.between.is_some_and(|secret| secret.is("t")));
+        assert_eq!(configured(r#"{"secret": "s"}"#).expect("valid settings").between, None);
         assert_eq!(configured("{}").expect("valid settings").group_tag, GROUP_TAG_DEFAULT);
     }
 
@@ -199,7 +202,10 @@ mod tests {
             (r#"{"secret": "s", "clusters": {"chat": ["127.0.0.1:1"]}}"#, "\"chat\" is this cluster itself"),
             (r#"{"secret": "s", "clusters": {"west": []}}"#, "expected 1 to 16 addresses of \"west\""),
             (r#"{"secret": "s", "clusters": {"west": ["127.0.0.1:0"]}}"#, "port 0 is not allowed"),
-            (r#"{"secret": "s", "ask": ["127.0.0.1:8888"]}"#, "attrs.ask: needs the attribute \"discovery\""),
+            (r#"{"cluster_secret": "s", "ask": ["127.0.0.1:1"]}"#, "ask: needs the attribute \"discovery\""),
+            (r#"{"secret": "s", "ask": ["127.0.0.1:1"]}"#, "attrs.ask: other clusters need their own secret"),
+            (r#"{"secret": "s", "clusters": {"west": ["127.0.0.1:1"]}}"#, OWN_SECRET),
+            (r#"{"secret": "s", "cluster_secret": "s"}"#, "attrs.cluster_secret: equals \"secret\""),
         ] {
             let error = configured(attrs).expect_err(attrs);
             assert!(error.contains(what), "{error}");

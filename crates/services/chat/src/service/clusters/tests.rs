@@ -4,7 +4,7 @@ use ovid_sim::tiers;
 use super::super::{GroupChange, Target};
 use super::*;
 use crate::proto::route::Payload;
-use crate::service::{ClusterKey, Effect, Home, Sequence};
+use crate::service::{Effect, Sequence};
 
 mod net;
 
@@ -13,14 +13,15 @@ use self::net::Net;
 const EAST: usize = 0;
 const WEST: usize = 1;
 
-/// Creates two clusters, east and west, that both have the users ann and bob. Returns each user's id in each
-/// cluster.
+/// Creates two clusters, east and west, with the users ann from the east and bob from the west. Returns each
+/// user's id in each cluster.
 fn pair(seed: u64) -> (Net, [UserId; 2], [UserId; 2]) {
     let mut net = Net::new(seed, &[("east", 3), ("west", 2)]);
-    let ann = [net.register(EAST, "ann"), net.register(WEST, "ann")];
+    let ann = [net.register(EAST, "ann"), net.guest(WEST, EAST, "ann")];
     // Register an extra user, so that bob's id differs between the clusters.
     net.register(WEST, "carol");
-    let bob = [net.register(EAST, "bob"), net.register(WEST, "bob")];
+    let at_home = net.register(WEST, "bob");
+    let bob = [net.guest(EAST, WEST, "bob"), at_home];
     (net, ann, bob)
 }
 
@@ -215,9 +216,10 @@ fn a_new_user_with_the_name_of_a_removed_one_is_subscribed_immediately() {
     net.offline(EAST, 0, ann[0]);
     net.apply(EAST, Command::Unregister { user: ann[0] });
     let other = net.register(EAST, "ann");
+    let guest = net.guest(WEST, EAST, "ann");
     net.online(EAST, 0, other);
     run(&mut net, 1000);
-    net.post(WEST, bob[1], Target::User(ann[1]), "hello");
+    net.post(WEST, bob[1], Target::User(guest), "hello");
     run(&mut net, 100);
     assert_eq!(texts(&net, EAST, other), ["hello"]);
 }
@@ -288,8 +290,8 @@ fn group_messages_are_fetched_for_each_member_except_the_sender() {
 #[test]
 fn fetched_messages_are_not_forwarded() {
     let mut net = Net::new(4, &[("east", 1), ("west", 1), ("north", 1)]);
-    let users: Vec<[UserId; 2]> =
-        (0..3).map(|group| [net.register(group, "ann"), net.register(group, "bob")]).collect();
+    let (ann, bob) = (net.everywhere("ann"), net.everywhere("bob"));
+    let users: Vec<[UserId; 2]> = ann.into_iter().zip(bob).map(Into::into).collect();
     // She is online everywhere, so each cluster fetches her messages from both of the others.
     for (group, [ann, _]) in users.iter().enumerate() {
         net.online(group, 0, *ann);
@@ -318,19 +320,19 @@ fn a_subscription_to_an_unknown_user_is_retried() {
     let ann = net.register(EAST, "ann");
     net.online(EAST, 0, ann);
     run(&mut net, 100);
-    let (there, bob) = (net.register(WEST, "ann"), net.register(WEST, "bob"));
+    let (there, bob) = (net.guest(WEST, EAST, "ann"), net.register(WEST, "bob"));
     net.post(WEST, bob, Target::User(there), "hello");
     run(&mut net, 2000);
     assert_eq!(texts(&net, EAST, ann), ["hello"]);
 }
 
 #[test]
-fn a_subscription_moves_to_the_new_owner_of_a_name() {
+fn a_subscription_continues_when_a_deleted_guest_returns() {
     let (mut net, ann, bob) = pair(9);
     net.online(EAST, 0, ann[0]);
     run(&mut net, 50);
     net.apply(WEST, Command::Unregister { user: ann[1] });
-    let other = net.register(WEST, "ann");
+    let other = net.guest(WEST, EAST, "ann");
     assert_ne!(other, ann[1]);
     net.post(WEST, bob[1], Target::User(other), "hello");
     run(&mut net, 2000);
@@ -339,34 +341,24 @@ fn a_subscription_moves_to_the_new_owner_of_a_name() {
 
 #[test]
 fn a_recreated_cluster_with_the_same_tag_is_a_different_cluster() {
-    for is_known in [true, false] {
-        let (mut net, ann, bob) = pair(10);
-        if is_known {
-            net.recreate(WEST, [1; 32]);
-            for name in ["ann", "carol", "bob"] {
-                net.register(WEST, name);
-            }
-        }
-        net.post(WEST, bob[1], Target::User(ann[1]), "1");
-        net.post(WEST, bob[1], Target::User(ann[1]), "2");
-        net.online(EAST, 0, ann[0]);
-        run(&mut net, 300);
-        assert_eq!(texts(&net, EAST, ann[0]), ["1", "2"]);
-        net.recreate(WEST, [2; 32]);
-        for name in ["ann", "carol", "bob"] {
-            net.register(WEST, name);
-        }
-        run(&mut net, 3000);
-        net.post(WEST, bob[1], Target::User(ann[1]), "of the new one");
-        run(&mut net, 3000);
-        assert_eq!(texts(&net, EAST, ann[0]), ["1", "2", "of the new one"], "known: {is_known}");
-    }
+    let (mut net, ann, bob) = pair(10);
+    net.post(WEST, bob[1], Target::User(ann[1]), "1");
+    net.post(WEST, bob[1], Target::User(ann[1]), "2");
+    net.online(EAST, 0, ann[0]);
+    run(&mut net, 300);
+    assert_eq!(texts(&net, EAST, ann[0]), ["1", "2"]);
+    net.recreate(WEST, [9; 32]);
+    let (ann_again, bob_again) = (net.guest(WEST, EAST, "ann"), net.register(WEST, "bob"));
+    run(&mut net, 3000);
+    net.post(WEST, bob_again, Target::User(ann_again), "of the new one");
+    run(&mut net, 3000);
+    assert_eq!(texts(&net, EAST, ann[0]), ["1", "2", "of the new one"]);
 }
 
 #[test]
 fn a_cluster_that_is_down_delays_nobody() {
     let mut net = Net::new(6, &[("east", 1), ("west", 1), ("north", 1)]);
-    let ann: Vec<UserId> = (0..3).map(|group| net.register(group, "ann")).collect();
+    let ann = net.everywhere("ann");
     let bob = net.register(2, "bob");
     net.cut(WEST, 0, true);
     net.post(2, bob, Target::User(ann[2]), "hello");
@@ -431,12 +423,7 @@ fn an_idle_connection_is_closed() {
 /// name. She is still a guest in the west. Returns the network and the ids of the new user and the guest.
 fn name_with_new_owner() -> (Net, UserId, UserId) {
     let mut net = Net::new(1, &[("east", 1), ("west", 1)]);
-    let key = ClusterKey::new([1; 32]);
-    let cluster = Origin { tag: "east".to_owned(), identity: Some(key.identity()) };
-    net.apply(EAST, Command::Key { key });
-    let user = net.register(EAST, "ann");
-    let (name, hash) = ("ann".to_owned(), Some("hash".to_owned()));
-    net.apply(WEST, Command::Vouch { name, home: Home { cluster, user }, hash });
+    let user = net.everywhere("ann")[EAST];
     net.apply(EAST, Command::Unregister { user });
     let (heir, guest) = (net.register(EAST, "ann"), net.groups[WEST].state.find_user("ann"));
     (net, heir, guest.expect("a guest"))
@@ -464,4 +451,65 @@ fn a_deleted_guest_does_not_fetch_the_messages_of_the_next_owner_of_the_name() {
     run(&mut net, 200);
     assert_eq!(texts(&net, WEST, guest), [""; 0]);
     assert_eq!(net.groups[EAST].state.find_user("ann"), Some(heir));
+}
+
+/// Checks that the east's `ann` fetches nothing of what the west's user of that name gets.
+fn assert_separate(mut net: Net, ann: UserId) {
+    let namesake = net.groups[WEST].state.find_user("ann").expect("a user");
+    let bob = net.register(WEST, "bob");
+    net.post(WEST, bob, Target::User(namesake), "for the other ann");
+    net.online(EAST, 0, ann);
+    run(&mut net, 200);
+    assert_eq!(texts(&net, EAST, ann), [""; 0]);
+    assert_eq!(net.groups[WEST].state.find_user("ann"), Some(namesake));
+}
+
+#[test]
+fn an_equal_name_gives_no_access_to_the_messages_of_another_account() {
+    // The other ann is at home in the west, or a guest from the north.
+    for home in [WEST, 2] {
+        for hash in ["hash", ""] {
+            let mut net = Net::new(1, &[("east", 1), ("west", 1), ("north", 1)]);
+            net.register(home, "ann");
+            if home != WEST {
+                net.guest(WEST, home, "ann");
+            }
+            net.apply(EAST, Command::Register { name: "ann".to_owned(), email: None, hash: hash.to_owned() });
+            let ann = net.groups[EAST].state.find_user("ann").expect("registered");
+            assert_separate(net, ann);
+        }
+    }
+}
+
+#[test]
+fn a_user_of_a_recreated_cluster_does_not_fetch_the_messages_of_its_former_user() {
+    let mut net = Net::new(1, &[("east", 1), ("west", 1)]);
+    net.everywhere("ann");
+    net.recreate(EAST, [9; 32]);
+    let ann = net.register(EAST, "ann");
+    assert_separate(net, ann);
+}
+
+#[test]
+fn copies_of_one_cluster_do_not_fetch_from_each_other() {
+    let mut net = Net::new(1, &[("east", 1), ("west", 1)]);
+    let [ann, _] = [EAST, WEST].map(|group| {
+        net.recreate(group, [9; 32]);
+        net.register(group, "ann")
+    });
+    assert_separate(net, ann);
+}
+
+#[test]
+fn a_name_without_a_password_is_the_same_user_everywhere() {
+    let mut net = Net::new(1, &[("east", 1), ("west", 1)]);
+    let [here, there] = [EAST, WEST].map(|group| {
+        net.apply(group, Command::Register { name: "ann".to_owned(), email: None, hash: String::new() });
+        net.groups[group].state.find_user("ann").expect("registered")
+    });
+    let bob = net.register(WEST, "bob");
+    net.post(WEST, bob, Target::User(there), "hello");
+    net.online(EAST, 0, here);
+    run(&mut net, 200);
+    assert_eq!(texts(&net, EAST, here), ["hello"]);
 }

@@ -21,7 +21,10 @@ impl Front {
         let why = match (mode, code) {
             _ if turn.state.admits(mode, code, turn.unix_ms) => return Ok(()),
             (Registration::Closed, _) => "registration is closed: ask the chat's admin",
-            (_, None) => "registration needs an invitation code: ask the chat's admin for one",
+            (_, None) => {
+                "registration needs an invitation code: ask the chat's admin for one, which \
+                 `ovid chat admin invite` prints"
+            }
             (_, Some(_)) => {
                 "the invitation code is wrong, used up or expired: ask the chat's admin for a new one"
             }

@@ -70,9 +70,9 @@ impl Front {
 
     fn check_passwordless_registration(&self, turn: &Turn<'_>, name: &str) -> Result<(), Rejection> {
         check_new_name(turn.state, name)?;
-        self.check_admission(turn, None)?;
-        if self.settings.accounts.password_length_min > 0 {
-            let why = "new users of this chat need a password: use a client that supports passwords";
+        if self.check_admission(turn, None).is_err() || self.settings.accounts.password_length_min > 0 {
+            let why = "this chat admits no new users without a password: use another client, or ask the \
+                admin to open registration and set passwordLengthMin to 0";
             return Err((ErrorCode::Forbidden, why.to_owned()));
         }
         Ok(())

@@ -11,18 +11,24 @@
 //! is accepted.
 //!
 //! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. The
-//! guest receives that message in their home cluster.
+//! guest receives that message in their home cluster. The address `name@tag` reaches only the account whose
+//! home is that cluster. A bare name is looked up in all clusters, and must have only one account there.
+//!
+//! **Registration.** A name that has an account in a reachable cluster is taken.
 
 use std::time::Duration;
 
 use ovid_agent::time::Time;
-use ovid_agent::{Conn, PasswordCost, Work};
+use ovid_agent::{Conn, PasswordCost, Secret, Work};
 
 use super::proposals::{OnCommit, PendingRequest, Waiter};
-use super::steps::{Credentials, GuestLogIn, GuestStage, HashParameters, Purpose, Step, StepKind};
+use super::steps::{
+    Credentials, GuestLogIn, GuestStage, HashParameters, Purpose, Registration, Step, StepKind,
+};
 use super::{Front, Turn, wire};
 use crate::proto::{ErrorCode, Route};
-use crate::service::{AccountAnswer, AccountQuery, Command, Home, State, UserId, is_name};
+use crate::service::clusters::check_tag;
+use crate::service::{AccountAnswer, AccountQuery, Command, Home, State, UserId, is_name, short_tag};
 
 /// Log-ins.
 impl Front {
@@ -46,6 +52,18 @@ impl Front {
         self.ask_clusters(turn.now, conn, StepKind::GuestLogIn(Box::new(guest)), (name, only, None));
     }
 
+    /// Asks whether another cluster has an account with the name that a client wants to register.
+    pub(super) fn find_namesake(
+        &mut self,
+        now: Time,
+        conn: Conn,
+        registration: Registration,
+        password: Secret,
+    ) {
+        let name = registration.name.clone();
+        self.ask_clusters(now, conn, StepKind::FindNamesake(registration, password), (name, None, None));
+    }
+
     /// Starts a step that sends an account query to other clusters.
     fn ask_clusters(
         &mut self,
@@ -54,9 +72,13 @@ impl Front {
         kind: StepKind,
         (user, only, proof): (String, Option<String>, Option<String>),
     ) {
-        let waits = matches!(&kind, StepKind::GuestLogIn(guest) if guest.credentials.token().is_none());
+        let waits = match &kind {
+            StepKind::GuestLogIn(guest) => guest.credentials.token().is_none(),
+            kind => matches!(kind, StepKind::FindNamesake(..)),
+        };
+        let must_be_unique = matches!(kind, StepKind::FindRecipient(..));
         let token = self.begin_step(now, conn, kind);
-        self.account_queries.push(AccountQuery { token, user, only, proof, waits });
+        self.account_queries.push(AccountQuery { token, user, only, proof, waits, must_be_unique });
         // The agent forwards queued queries only at the end of handling an input. Request an immediate
         // timeout, so that another input follows.
         self.flush_at.get_or_insert(now);
@@ -81,8 +103,20 @@ impl Front {
         match kind {
             _ if !self.clients.contains_key(&conn) => {}
             StepKind::GuestLogIn(guest) => self.on_guest_answer(turn, conn, *guest, answer),
-            StepKind::FindRecipient(route, name) => {
-                self.on_recipient_answer(turn, conn, (*route, name), answer);
+            StepKind::FindRecipient(route, address) => {
+                self.on_recipient_answer(turn, conn, (*route, address), answer);
+            }
+            StepKind::FindNamesake(registration, password) => {
+                let AccountAnswer::Home(home, _) = answer else {
+                    return self.hash_first_password(turn, conn, registration, password);
+                };
+                let why = format!(
+                    "the name belongs to a user of the cluster {}: log in with that password, or choose \
+                     another name",
+                    home.cluster.tag
+                );
+                self.answer(turn.now, conn, &wire::failed(registration.id, ErrorCode::NameTaken, why));
+                self.release(turn, conn);
             }
             _ => {}
         }
@@ -139,6 +173,9 @@ impl Front {
             {
                 self.check_here(turn, conn, credentials, user);
             }
+            (_, AccountAnswer::NotFound { all: false, .. }) if credentials.refusal.is_some() => {
+                self.check_here(turn, conn, credentials, None);
+            }
             (_, AccountAnswer::NotFound { all: false, .. }) => {
                 self.answer(
                     turn.now,
@@ -181,31 +218,35 @@ impl Front {
 
 /// Requests that name a user of another cluster.
 impl Front {
-    /// Whether a name that is unknown here may be a user of another cluster.
-    pub(super) fn may_be_in_other_cluster(&self, now: Time, name: &str) -> bool {
+    /// Whether an address that is unknown here may be that of a user of another cluster.
+    pub(super) fn may_be_in_other_cluster(&self, now: Time, address: &str) -> bool {
+        let (name, tag) = split(address);
         self.settings.clusters.between.is_some()
             && is_name(name)
-            && self.unknown_names.get(name).is_none_or(|until| *until <= now)
+            && tag.is_none_or(|tag| check_tag(tag).is_ok())
+            && self.unknown_names.get(address).is_none_or(|until| *until <= now)
     }
 
     /// Suspends a request while the user that it names is looked up in other clusters.
-    pub(super) fn find_recipient(&mut self, now: Time, conn: Conn, route: Route, name: &str) {
-        let kind = StepKind::FindRecipient(Box::new(route), name.to_owned());
-        self.ask_clusters(now, conn, kind, (name.to_owned(), None, None));
+    pub(super) fn find_recipient(&mut self, now: Time, conn: Conn, route: Route, address: &str) {
+        let kind = StepKind::FindRecipient(Box::new(route), address.to_owned());
+        let (name, tag) = split(address);
+        self.ask_clusters(now, conn, kind, (name.to_owned(), tag.map(str::to_owned), None));
     }
 
     fn on_recipient_answer(
         &mut self,
         turn: &mut Turn<'_>,
         conn: Conn,
-        (route, name): (Route, String),
+        (route, address): (Route, String),
         answer: AccountAnswer,
     ) {
         if self.unknown_names.len() >= UNKNOWN_NAMES_MAX {
             self.unknown_names.clear();
         }
         // Whatever the result, suppress further lookups of this name for a while.
-        self.unknown_names.insert(name.clone(), turn.now + UNKNOWN_NAME_TTL);
+        let name = split(&address).0.to_owned();
+        self.unknown_names.insert(address, turn.now + UNKNOWN_NAME_TTL);
         if let AccountAnswer::Home(home, hashing) = answer {
             let asked = PendingRequest { id: route.id, on_commit: OnCommit::Retry(Box::new(route)) };
             // A user who has no password in their home cluster needs none here.
@@ -222,6 +263,20 @@ impl Front {
         self.request(turn, conn, route, true);
         self.release(turn, conn);
     }
+}
+
+/// The user with this address, which is a name, or `name@tag` for a guest from that cluster.
+pub(super) fn find_addressee(state: &State, address: &str) -> Option<UserId> {
+    let (name, tag) = split(address);
+    let is_from = |user: UserId, tag: &str| {
+        state.home(user).is_some_and(|home| short_tag(&home.cluster.tag) == short_tag(tag))
+    };
+    state.find_user(name).filter(|user| tag.is_none_or(|tag| is_from(*user, tag)))
+}
+
+/// Splits an address into its name and its cluster tag.
+fn split(address: &str) -> (&str, Option<&str>) {
+    address.split_once('@').map_or((address, None), |(name, tag)| (name, Some(tag)))
 }
 
 /// Parses the salt and cost from the prefix of a PHC hash string. The salt must be 16 bytes long.

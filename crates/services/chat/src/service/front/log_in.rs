@@ -6,6 +6,9 @@
 //! user who has just registered on another server is known. A worker thread then checks the password. The
 //! check takes as long for an unknown name as for a known one. Wrong passwords throttle further attempts,
 //! both by name and by address.
+//!
+//! A registration that the chat does not admit is checked like a log-in. Only a client that has the account's
+//! password learns that the name is taken, so strangers cannot find out which names exist.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -43,7 +46,8 @@ impl Front {
             return self.answer_wrong_credentials(turn.now, conn, id);
         }
         let purpose = Purpose::LogIn(login.map(Box::new));
-        let credentials = Credentials { id, name: user.uname, forms: passwords::forms(&password), purpose };
+        let forms = passwords::forms(&password);
+        let credentials = Credentials { id, name: user.uname, forms, purpose, refusal: None };
         if credentials.token().is_some() {
             return self.ask_barrier(turn, conn, StepKind::CheckCredentials(credentials));
         }
@@ -83,12 +87,15 @@ impl Front {
         user: User,
         login: Option<Login>,
     ) {
+        if let Err(refusal) = self.check_admission(turn, login.as_ref()) {
+            return self.refuse_registration(turn, conn, (id, user), login, refusal);
+        }
         if turn.state.find_user(&user.uname).is_some_and(|user| turn.state.home(user).is_some()) {
             // The name belongs to a guest, whose account is in another cluster, so treat this as a log-in
             // with that account's password.
             return self.log_in(turn, conn, id, user, login.map(|login| Login { token: None, ..login }));
         }
-        if let Err((code, why)) = self.check_registration(turn, &user, login.as_ref()) {
+        if let Err((code, why)) = self.check_registration(turn, &user) {
             return self.answer(turn.now, conn, &wire::failed(id, code, why));
         }
         let User { uname: name, email, password, .. } = user;
@@ -97,27 +104,59 @@ impl Front {
             return;
         }
         let registration = Registration { id, name, email, login: login.map(Box::new) };
-        let work = self.hash_work(passwords::prepared(&password));
+        let password = passwords::prepared(&password);
+        if self.may_be_guest(turn.state, None) {
+            return self.find_namesake(turn.now, conn, registration, password);
+        }
+        self.hash_first_password(turn, conn, registration, password);
+    }
+
+    /// Continues a registration whose name is free.
+    pub(super) fn hash_first_password(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        registration: Registration,
+        password: Secret,
+    ) {
+        if self.computing >= COMPUTING_MAX {
+            self.answer(turn.now, conn, &wire::failed(registration.id, ErrorCode::Busy, TOO_MANY_CHECKS));
+            return self.release(turn, conn);
+        }
+        let work = self.hash_work(password);
         self.compute(turn, conn, StepKind::Register(registration), work);
     }
 
-    fn check_registration(
-        &self,
-        turn: &Turn<'_>,
-        user: &User,
-        login: Option<&Login>,
-    ) -> Result<(), Rejection> {
+    /// Answers a registration with `refusal`, unless it has the password of an existing account.
+    fn refuse_registration(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        (id, user): (i64, User),
+        login: Option<Login>,
+        refusal: Rejection,
+    ) {
+        if !is_within_limits(&user) || user.password().is_empty() {
+            return self.answer(turn.now, conn, &wire::failed(id, refusal.0, refusal.1));
+        }
+        let Some(peer) = self.end_session(turn, conn) else { return };
+        let purpose = Purpose::LogIn(login.map(|login| Box::new(Login { token: None, ..login })));
+        let forms = passwords::forms(user.password());
+        let credentials = Credentials { id, name: user.uname, forms, purpose, refusal: Some(refusal) };
+        self.admit(turn, conn, peer.ip(), credentials);
+    }
+
+    fn check_registration(&self, turn: &Turn<'_>, user: &User) -> Result<(), Rejection> {
         let name = &user.uname;
         if !is_name(name) {
             return Err((ErrorCode::Invalid, crate::service::Refused::BadName.to_string()));
         }
-        // Report a taken name before any other error. Some clients try to register whenever they connect, and
-        // rely on this error to fall back to logging in.
+        // Report a taken name before a short password. Some clients try to register whenever they connect,
+        // and rely on this error to fall back to logging in.
         if turn.state.find_user(name).is_some() || turn.state.find_group(name).is_some() {
-            return Err((ErrorCode::NameTaken, "the name is taken".to_owned()));
+            return Err((ErrorCode::NameTaken, NAME_TAKEN.to_owned()));
         }
         check_new_name(turn.state, name)?;
-        self.check_admission(turn, login)?;
         passwords::check_new(user.password(), self.settings.accounts.password_length_min)
             .map_err(|why| (ErrorCode::Invalid, why))?;
         if user.email().len() > EMAIL_BYTES_MAX {
@@ -125,9 +164,6 @@ impl Front {
                 ErrorCode::Invalid,
                 format!("an email address is limited to {EMAIL_BYTES_MAX} bytes"),
             ));
-        }
-        if self.computing >= COMPUTING_MAX {
-            return Err((ErrorCode::Busy, "too many password checks are in progress".to_owned()));
         }
         Ok(())
     }
@@ -305,8 +341,7 @@ impl Front {
             return self.reject_credentials(turn, conn, &credentials);
         };
         if self.computing >= COMPUTING_MAX {
-            let why = "too many password checks are in progress";
-            self.answer(turn.now, conn, &wire::failed(credentials.id, ErrorCode::Busy, why));
+            self.answer(turn.now, conn, &wire::failed(credentials.id, ErrorCode::Busy, TOO_MANY_CHECKS));
             return self.release(turn, conn);
         }
         let work = match &stored {
@@ -332,6 +367,10 @@ impl Front {
         }
         self.failures_by_name.succeeded(&credentials.name);
         match credentials.purpose {
+            Purpose::LogIn(_) if credentials.refusal.is_some() => {
+                self.answer(turn.now, conn, &wire::failed(credentials.id, ErrorCode::NameTaken, NAME_TAKEN));
+                self.release(turn, conn);
+            }
             Purpose::LogIn(login) => self.begin_session(turn, conn, credentials.id, user, login.as_deref()),
             Purpose::ChangePassword(new) => {
                 let work = self.hash_work(new);
@@ -347,7 +386,10 @@ impl Front {
         if let Some(client) = self.clients.get(&conn) {
             self.failures_by_address.failed(&network(client.peer.ip()), turn.now);
         }
-        self.answer_wrong_credentials(turn.now, conn, credentials.id);
+        match credentials.refusal.clone() {
+            Some((code, why)) => self.answer(turn.now, conn, &wire::failed(credentials.id, code, why)),
+            None => self.answer_wrong_credentials(turn.now, conn, credentials.id),
+        }
         self.release(turn, conn);
     }
 
@@ -427,5 +469,7 @@ fn initial_backlog(
     behind
 }
 
+const NAME_TAKEN: &str = "the name is taken";
+const TOO_MANY_CHECKS: &str = "too many password checks are in progress";
 /// The maximum number of password computations, running or queued.
 const COMPUTING_MAX: usize = 64;

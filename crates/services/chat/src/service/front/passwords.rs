@@ -44,7 +44,7 @@ impl Front {
         let mut forms = forms(&change.new);
         forms.extend(self::forms(&change.old));
         let purpose = Purpose::ChangePassword(prepared(&change.new));
-        self.admit(turn, conn, peer.ip(), Credentials { id, name, forms, purpose });
+        self.admit(turn, conn, peer.ip(), Credentials { id, name, forms, purpose, refusal: None });
     }
 
     /// Proposes the change once the new password is hashed. The state rejects it if the stored password has

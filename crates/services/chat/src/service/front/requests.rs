@@ -11,6 +11,7 @@ use ovid_agent::Conn;
 
 use super::admission::check_new_name;
 use super::connection::{Client, Identity};
+use super::guests::find_addressee;
 use super::log_in::is_within_limits;
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::{Front, Turn, refusal, touch, wire};
@@ -247,7 +248,7 @@ impl Front {
         }
         let (to, missing) = match message.r#type() {
             message::Type::Single => {
-                (turn.state.find_user(&message.receiver_id).map(Target::User), Refused::NoUser)
+                (find_addressee(turn.state, &message.receiver_id).map(Target::User), Refused::NoUser)
             }
             message::Type::Group => {
                 (turn.state.find_group(&message.receiver_id).map(Target::Group), Refused::NoGroup)
@@ -320,7 +321,7 @@ impl Front {
         }
         let found = turn.state.find_group(&group.gname);
         let name = group.username.as_deref().filter(|name| !name.is_empty());
-        let user = name.map_or(Some(by), |name| turn.state.find_user(name));
+        let user = name.map_or(Some(by), |name| find_addressee(turn.state, name));
         let mut on_commit = OnCommit::Answer;
         let command = match (group.action(), found, user) {
             (group::Action::Create, ..) => Ok(self.group_creation_command(by, group.gname.clone())),

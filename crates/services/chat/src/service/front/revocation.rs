@@ -44,7 +44,8 @@ impl Front {
         self.guest_checks.pending.clear();
         for (id, guest, home) in guests.take(CHECKS_MAX).collect::<Vec<_>>() {
             let (token, user, only) = (self.token(), guest.name.to_string(), Some(home.cluster.tag.clone()));
-            self.account_queries.push(AccountQuery { token, user, only, proof: None, waits: false });
+            let query = AccountQuery { token, user, only, proof: None, waits: false, must_be_unique: false };
+            self.account_queries.push(query);
             self.guest_checks.pending.insert(token, id);
             self.guest_checks.next = id.0 + 1;
             self.guest_checks.schedule(turn.now);

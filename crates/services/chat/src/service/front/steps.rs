@@ -8,6 +8,7 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, PasswordCost, Secret, Work};
 
+use super::admission::Rejection;
 use super::connection::StepKey;
 use super::{Front, STEP_TIMEOUT, Turn, UP_TO_DATE, wire};
 use crate::proto::{ErrorCode, Login, Route};
@@ -30,6 +31,8 @@ pub(super) enum StepKind {
     /// Comparing a password. If the user has no stored password, the check fails, but takes as long as a real
     /// comparison.
     ComparePassword(Credentials, Option<StoredPassword>),
+    /// Asking other clusters whether a new user's name is taken there.
+    FindNamesake(Registration, Secret),
     /// Hashing a new user's password.
     Register(Registration),
     /// Hashing a user's new password.
@@ -50,6 +53,9 @@ pub(super) struct Credentials {
     /// The Unicode forms in which the password may have been hashed. The last one is tried next.
     pub(super) forms: Vec<Secret>,
     pub(super) purpose: Purpose,
+    /// Set if the credentials are from a registration that the chat does not admit. It replaces the error for
+    /// a wrong name or password.
+    pub(super) refusal: Option<Rejection>,
 }
 
 /// What to do if the credentials are valid.
@@ -158,6 +164,7 @@ impl Front {
             }
             StepKind::Throttled(_)
             | StepKind::ComparePassword(..)
+            | StepKind::FindNamesake(..)
             | StepKind::Register(_)
             | StepKind::ChangePassword(_)
             | StepKind::GuestLogIn(_)
@@ -201,7 +208,7 @@ impl Front {
             StepKind::Throttled(credentials)
             | StepKind::CheckCredentials(credentials)
             | StepKind::ComparePassword(credentials, _) => credentials.id,
-            StepKind::Register(registration) => registration.id,
+            StepKind::FindNamesake(registration, _) | StepKind::Register(registration) => registration.id,
             StepKind::ChangePassword(change) => change.id,
             StepKind::GuestLogIn(guest) => guest.credentials.id,
             StepKind::RetryRequest(route) | StepKind::FindRecipient(route, _) => route.id,

@@ -22,7 +22,7 @@ use prost::Message as _;
 
 pub(super) use self::routes::*;
 use crate::proto::{ErrorCode, Login, Message, Position, Route, route};
-use crate::service::testing::Disk;
+use crate::service::testing::{Disk, lift_restrictions};
 use crate::service::{AccessCommand, Change, CodeHash, Messenger, MessengerMessage, Record, UserId};
 
 /// A few chat servers that share a log.
@@ -488,6 +488,7 @@ impl Server {
         let mut attrs: Attrs = serde_json::from_str(attrs).expect("an object");
         attrs.0.insert("clients".to_owned(), format!("127.0.0.1:{}", 4001 + server).into());
         attrs.0.insert("group_tag".to_owned(), "east".into());
+        lift_restrictions(&mut attrs);
         let mut setup = Setup::new("m", &attrs, &[], 7 + server as u64).begun_at_unix_ms(1_000_000_000_000);
         let messenger = Messenger::configure(&mut setup).expect("valid settings");
         assert_eq!(setup.unused(), []);

@@ -93,6 +93,12 @@ impl Names {
         if self == Self::Irc { self.name_of(&nick.to_ascii_lowercase()) } else { self.name_of(nick) }
     }
 
+    /// The `receiverId` for a nickname that is unknown here. It keeps the cluster tag, because other clusters
+    /// may have users with the same name.
+    pub(super) fn address(self, name: &str, nick: &str) -> String {
+        Self::Plain.nick_of(name, self.split(nick).1)
+    }
+
     /// The group name that a channel name encodes, or `None` for a group of another cluster.
     pub(super) fn group_of(self, channel: &str) -> Option<String> {
         let name = channel.strip_prefix('#').filter(|name| !name.contains('@'))?;
@@ -134,7 +140,7 @@ fn escape(name: &str, dot: &str, out: &mut String) {
 }
 
 /// Sanitises and shortens a cluster tag, which may be any text, for use in a name.
-pub(super) fn short_tag(tag: &str) -> String {
+pub(crate) fn short_tag(tag: &str) -> String {
     let tag = tag.chars().take(TAG_LETTERS_MAX);
     tag.map(|letter| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' }).collect()
 }

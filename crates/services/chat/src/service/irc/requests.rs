@@ -233,7 +233,7 @@ impl Chat<'_, '_> {
             {
                 return Progress::Done;
             }
-            (name, nick)
+            (if user.is_some() { name } else { names.address(&name, to) }, nick)
         };
         let prefix = KINDS.iter().find(|(other, _)| *other == kind).map_or("", |(_, prefix)| prefix);
         let payload = format!("{prefix}{text}");
@@ -258,7 +258,9 @@ impl Chat<'_, '_> {
         id: Option<&str>,
     ) -> (Message, Option<Box<Retry>>) {
         let key = self.user(client).zip(id);
-        let key = key.map(|(user, id)| MessageKey::new(user, id, &message.receiver_id, &message.payload));
+        // Only the first attempt may have a cluster tag: it makes the recipient a guest here.
+        let (to, _) = Names::Plain.split(&message.receiver_id);
+        let key = key.map(|(user, id)| MessageKey::new(user, id, to, &message.payload));
         let retry = if self.front.set_message_key(client, key) {
             Some(Retry::of(&message))
         } else {
@@ -310,6 +312,7 @@ impl Chat<'_, '_> {
             events.numeric(401, &[nick], OTHER_USER);
             return Progress::Done;
         }
+        let name = if user.is_some() { name } else { names.address(&name, nick) };
         let (nick, channel) = (nick.to_owned(), channel.to_owned());
         let route = group_route(action, group.to_string(), Some(name));
         self.ask(client, route, Pending::Change { nick, channel, answer })

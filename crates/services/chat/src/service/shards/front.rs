@@ -518,7 +518,7 @@ const UNSUPPORTED: [(&str, &str); 6] = [
     ("ask", "connect to other clusters"),
     ("cluster_secret", "connect to other clusters"),
     ("discovery", "be found by discovery"),
-    ("secret", "be found by discovery or connect to other clusters"),
+    ("secret", "be found by discovery"),
     ("quirks", "serve the legacy 2017 client"),
 ];
 const TICK: Duration = Duration::from_millis(500);

@@ -189,10 +189,7 @@ impl Native {
                 Timer::Make => self.continue_group_setup(now),
                 Timer::Who => self.request_presence(now),
                 Timer::Away | Timer::Back => self.switch_cluster(now, 1 - self.observer.cluster, out),
-                Timer::Recreate => {
-                    let cluster = self.observer.cluster;
-                    self.restart_in(now, cluster, out);
-                }
+                Timer::Recreate => self.restart_in(now, self.observer.who.home, out),
                 Timer::Tour => {
                     if let Some(cluster) = self.observer.tour.first().copied() {
                         self.switch_cluster(now, cluster, out);

@@ -120,15 +120,7 @@ impl<'a> Reader<'a> {
             let what = "is missing; expected the name of the cluster, such as \"east\"";
             self.report(root.at, &["groupTag"], what);
         }
-        let cluster_secret = find(members, &CLUSTER_SECRET).and_then(|member| self.text(&[], member));
-        let needs_secret = !clusters.is_empty() || !ask.is_empty();
-        if needs_secret && self.common.secret.is_none() && cluster_secret.is_none() {
-            self.report(
-                root.at,
-                &["secret"],
-                "is missing; connecting to other clusters requires a shared secret",
-            );
-        }
+        let cluster_secret = self.cluster_secret(root, members, !clusters.is_empty() || !ask.is_empty());
         let Common { group_tag, secret, discovery_port, .. } = std::mem::take(&mut self.common);
         Nodes {
             group_tag: group_tag.map_or_default(|(tag, _)| tag),
@@ -143,6 +135,24 @@ impl<'a> Reader<'a> {
             clusters,
             ask,
         }
+    }
+
+    /// The secret of other clusters. It gives access to every user's messages, so clients must not know it.
+    fn cluster_secret(&mut self, root: &Node, members: &[Member], is_needed: bool) -> Option<String> {
+        let remedy = "give all clusters the same random \"clusterSecret\", and tell it to no client";
+        let Some(member) = find(members, &CLUSTER_SECRET) else {
+            if is_needed {
+                let what = format!("is missing; other clusters need their own secret: {remedy}");
+                self.report(root.at, &["clusterSecret"], what);
+            }
+            return None;
+        };
+        let secret = self.text(&[], member)?;
+        if self.common.secret.as_ref().is_some_and(|(of_clients, _)| *of_clients == secret) {
+            let what = format!("equals \"secret\", so clients could read everyone's messages: {remedy}");
+            self.report(member.node.at, &[&member.name], what);
+        }
+        Some(secret)
     }
 
     /// The URL of the archive.

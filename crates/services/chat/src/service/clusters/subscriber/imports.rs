@@ -17,7 +17,9 @@ use super::{BACKOFF_MIN, Cluster, Link, PendingProposal, Subscriber};
 use crate::proto::network_discovery_packet::Mode;
 use crate::proto::route::Payload;
 use crate::proto::{MessagesResponse, NetworkDiscoveryPacket, Response, Route};
-use crate::service::{ClusterIdentity, Command, Effect, Origin, Outcome, Place, Refused, State, UserId};
+use crate::service::{
+    ClusterIdentity, ClusterKey, Command, Effect, Origin, Outcome, Place, Refused, State, UserId,
+};
 
 impl Subscriber {
     /// Handles one `Route`. Returns `None` if it is malformed or unexpected.
@@ -42,6 +44,9 @@ impl Subscriber {
                     Some(announced) => Some(ClusterIdentity::of(announced)?),
                     None => None,
                 };
+                if is_copy(tag, identity, state) {
+                    return None;
+                }
                 self.counts.connected += 1;
                 info!("messenger: connected to another cluster cluster={tag} at={at}");
                 known.add_server(now, tag, at);
@@ -203,6 +208,19 @@ fn is_from(settings: &ClusterSettings, tag: &str, packet: &NetworkDiscoveryPacke
         warn!("messenger: an unexpected cluster answered cluster={tag} answered={other}");
     }
     knows && packet.mode() == Mode::Response && packet.group_tag.as_deref() == Some(tag)
+}
+
+/// Whether the cluster `tag` is a copy of this one. Copies give the same ids to their later users, so
+/// different accounts would look equal.
+fn is_copy(tag: &str, identity: Option<ClusterIdentity>, state: &State) -> bool {
+    let is_copy = identity.is_some() && identity == state.key().map(ClusterKey::identity);
+    if is_copy {
+        warn!(
+            "messenger: another cluster is a copy of this one cluster={tag}: \
+             to get a separate chat, use `ovid chat export` and `import` instead of a backup"
+        );
+    }
+    is_copy
 }
 
 /// The delay before resubscribing if the other cluster does not know the user, or if the user's inbox in this

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use log::warn;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{NetworkRequest, Outbox};
@@ -12,7 +13,7 @@ use super::super::known_clusters::KnownClusters;
 use super::super::wire::frame;
 use super::{Link, Subscriber};
 use crate::proto::Account;
-use crate::service::{Home, Origin, UserId};
+use crate::service::{Home, Origin, UserId, short_tag};
 
 /// Pending queries by token, and responses that have not been taken yet.
 #[derive(Debug, Default)]
@@ -28,6 +29,8 @@ struct PendingQuery {
     /// The tags of clusters that have not answered.
     unanswered: SortedSet<String>,
     answered: Vec<Origin>,
+    /// The accounts that were found, each with its hashing parameters.
+    homes: Vec<(Home, String)>,
     /// Whether a cluster that should have been asked was skipped.
     is_incomplete: bool,
 }
@@ -60,28 +63,37 @@ impl AccountQueries {
         }
         query.answered.push(from.clone());
         match account.map(|account| (account.hashing, account.id, account.right)) {
-            Some((Some(hashing), Some(user), right)) => {
-                let answer = if query.request.proof.is_some() {
-                    AccountAnswer::PasswordChecked(right == Some(true))
-                } else {
-                    let home = Home { cluster: from.clone(), user: UserId(user) };
-                    AccountAnswer::Home(home, hashing)
-                };
+            Some((Some(_), Some(_), right)) if query.request.proof.is_some() => {
                 self.pending.remove(&token);
-                self.answers.push((token, answer));
+                self.answers.push((token, AccountAnswer::PasswordChecked(right == Some(true))));
+            }
+            Some((Some(hashing), Some(user), _)) => {
+                query.homes.push((Home { cluster: from.clone(), user: UserId(user) }, hashing));
+                let is_decided = !query.request.must_be_unique;
+                self.end(token, is_decided);
             }
             _ => self.end(token, false),
         }
     }
 
-    /// Completes a query as "not found" if all clusters have responded or the query has timed out.
-    fn end(&mut self, token: u64, timed_out: bool) {
-        if self.pending.get(&token).is_some_and(|query| timed_out || query.unanswered.is_empty())
-            && let Some(PendingQuery { answered, unanswered, is_incomplete, .. }) =
+    /// Completes a query if all clusters have responded, or at once if `is_final`.
+    fn end(&mut self, token: u64, is_final: bool) {
+        if self.pending.get(&token).is_some_and(|query| is_final || query.unanswered.is_empty())
+            && let Some(PendingQuery { request, answered, unanswered, mut homes, is_incomplete, .. }) =
                 self.pending.remove(&token)
         {
-            let all = unanswered.is_empty() && !is_incomplete;
-            self.answers.push((token, AccountAnswer::NotFound { answered, all }));
+            if homes.len() > 1 {
+                let user = request.user;
+                warn!(
+                    "messenger: several clusters have a user with this name user={user}: write to {user}@TAG"
+                );
+                homes.clear();
+            }
+            let answer = match homes.pop() {
+                Some((home, hashing)) => AccountAnswer::Home(home, hashing),
+                None => AccountAnswer::NotFound { answered, all: unanswered.is_empty() && !is_incomplete },
+            };
+            self.answers.push((token, answer));
         }
     }
 
@@ -104,7 +116,11 @@ impl Subscriber {
         known: &KnownClusters,
         out: &mut Outbox<M>,
     ) {
-        let is_target = |tag: &&String| request.only.as_ref().is_none_or(|only| only == *tag);
+        let is_target = |tag: &&String| match &request.only {
+            Some(only) if known.tags().any(|tag| tag == only) => only == *tag,
+            Some(only) => short_tag(only) == short_tag(tag),
+            None => true,
+        };
         let can_ask = self.settings.between.is_some() && self.queries.pending.len() < QUERIES_MAX;
         let mut unanswered: SortedSet<String> =
             known.tags().filter(|_| can_ask).filter(is_target).cloned().collect();
@@ -123,7 +139,8 @@ impl Subscriber {
             }
         }
         let token = request.token;
-        let query = PendingQuery { request, since: now, unanswered, answered: Vec::new(), is_incomplete };
+        let (answered, homes) = (Vec::new(), Vec::new());
+        let query = PendingQuery { request, since: now, unanswered, answered, homes, is_incomplete };
         self.queries.pending.insert(token, query);
         self.queries.end(token, false);
         self.connect_all(now, known, out);
@@ -135,8 +152,8 @@ impl Subscriber {
     }
 }
 
-/// The timeout for other clusters to respond. A cluster that is down delays log-ins by this long, but only
-/// for users whose account is not in this cluster.
+/// The timeout for other clusters to respond. A cluster that is down delays registrations by this long, and
+/// the log-ins of users whose account is not in this cluster.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum number of pending queries.
 const QUERIES_MAX: usize = 1024;

@@ -19,8 +19,9 @@ use crate::proto::route::Payload;
 use crate::proto::{Route, Welcome};
 use crate::service::testing::Disk;
 use crate::service::{
-    ClusterKey, ClusterSettings, Clusters, Command, Effect, Kind, Outcome, Place, ProposalResult,
-    ReadRequest, ReadResult, Sequence, ServerLoad, SharedSecret, State, Stored, Target, UserId,
+    ClusterKey, ClusterSettings, Clusters, Command, Effect, Home, Kind, Origin, Outcome, Place,
+    ProposalResult, ReadRequest, ReadResult, Sequence, ServerLoad, SharedSecret, State, Stored, Target,
+    UserId,
 };
 
 pub(super) struct Net {
@@ -38,6 +39,7 @@ pub(super) struct Net {
 
 /// One cluster: its replicated state and its log.
 pub(super) struct Group {
+    tag: String,
     pub(super) state: State,
     rows: Disk,
     at_ms: u64,
@@ -105,6 +107,7 @@ impl Net {
                 net.servers.push(Server { group, at, clusters, dials, scans, dead: false });
             }
             net.groups.push(Group {
+                tag: (*tag).to_owned(),
                 state: State::new(),
                 rows: Disk::default(),
                 at_ms: 1_000_000,
@@ -112,6 +115,7 @@ impl Net {
                 servers: (first..first + count).collect(),
                 imported: 0,
             });
+            net.apply(group, Command::Key { key: ClusterKey::new([u8::try_from(group).expect("few"); 32]) });
         }
         net
     }
@@ -120,6 +124,21 @@ impl Net {
         let (name, hash) = (name.to_owned(), "hash".to_owned());
         self.apply(group, Command::Register { name: name.clone(), email: None, hash });
         self.groups[group].state.find_user(&name).expect("registered")
+    }
+
+    /// Makes a user of the cluster `home` a guest of the cluster `group`.
+    pub(super) fn guest(&mut self, group: usize, home: usize, name: &str) -> UserId {
+        let Group { tag, state, .. } = &self.groups[home];
+        let cluster = Origin { tag: tag.clone(), identity: state.key().map(ClusterKey::identity) };
+        let home = Home { cluster, user: state.find_user(name).expect("registered") };
+        self.apply(group, Command::Vouch { name: name.to_owned(), home, hash: Some("hash".to_owned()) });
+        self.groups[group].state.find_user(name).expect("a guest")
+    }
+
+    /// Registers a user in the east, and makes them a guest of all other clusters. Returns the user's ids.
+    pub(super) fn everywhere(&mut self, name: &str) -> Vec<UserId> {
+        let at_home = self.register(0, name);
+        [at_home].into_iter().chain((1..self.groups.len()).map(|group| self.guest(group, 0, name))).collect()
     }
 
     pub(super) fn post(&mut self, group: usize, from: UserId, to: Target, text: &str) {

@@ -55,7 +55,7 @@ fn a_code_admits_its_number_of_users_until_it_expires_or_is_revoked() {
     for text in ["", "guessed", "expired", "revoked"] {
         assert_eq!(attempt(&mut cluster, 0, with_code("ann", text)), ErrorCode::Forbidden, "{text}");
     }
-    assert_eq!(attempt(&mut cluster, 0, registration("ann", None)), ErrorCode::Forbidden, "a 2017 client");
+    assert_eq!(attempt(&mut cluster, 0, registration("old", None)), ErrorCode::Forbidden, "a 2017 client");
     assert_eq!(attempt(&mut cluster, 0, with_code("ann", " TWICE\n")), ErrorCode::None);
     assert_eq!(attempt(&mut cluster, 0, with_code("ann", "twice")), ErrorCode::NameTaken);
     cluster.admin(add("twice", u64::MAX));
@@ -66,6 +66,19 @@ fn a_code_admits_its_number_of_users_until_it_expires_or_is_revoked() {
     cluster.admin(AccessCommand::RevokeCode { code: None });
     cluster.restart(1, INVITATION);
     assert_eq!(attempt(&mut cluster, 1, with_code("cyd", "other")), ErrorCode::Forbidden);
+}
+
+#[test]
+fn without_a_code_only_the_owner_of_a_name_learns_that_it_is_taken() {
+    let mut cluster = TestCluster::with(1, INVITATION);
+    let (valid, ann) = (cluster.invitation_code(), cluster.connect(0));
+    assert_eq!(code(&cluster.ask(ann, with_code("ann", &valid))), ErrorCode::None);
+    cluster.ask(ann, group_change(group::Action::Create, "tea", ""));
+    for name in ["ann", "Ann", "tea", "free"] {
+        let guess = user_route(name, Some("a guess"), user::Action::Register);
+        assert_eq!(attempt(&mut cluster, 0, guess), ErrorCode::Forbidden, "{name}");
+    }
+    assert_eq!(attempt(&mut cluster, 0, registration("ann", None)), ErrorCode::NameTaken);
 }
 
 #[test]

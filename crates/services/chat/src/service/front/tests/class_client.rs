@@ -248,9 +248,11 @@ fn a_connection_beyond_the_limit_gets_busy() {
 
 #[test]
 fn servers_of_the_class_in_other_clusters_pull_unread_messages() {
-    let attrs = r#"{"quirks": true, "secret": "s", "clusters": {"west": ["10.0.0.7:4001"]}}"#;
-    let mut cluster = TestCluster::with(1, attrs);
-    let ann = cluster.user(0, "ann");
+    // Register ann first, so that her registration does not wait for the other cluster.
+    let mut cluster = TestCluster::with(1, QUIRKS);
+    cluster.user(0, "ann");
+    cluster.restart(0, r#"{"quirks": true, "cluster_secret": "s", "clusters": {"west": ["10.0.0.7:4001"]}}"#);
+    let ann = cluster.log_in(0, "ann", login("ann"));
     let bob = cluster.connect(0);
     cluster.send(bob, &registers("bob"));
     cluster.settle();
@@ -274,6 +276,13 @@ fn servers_of_the_class_in_other_clusters_pull_unread_messages() {
             answers.into_iter().flat_map(messages_of).map(|message| message.payload).collect();
         assert_eq!(texts, expected);
     }
-    cluster.send(west, &messages_request(messages_request::Type::User, "nobody"));
-    assert_eq!(cluster.routes(west).len(), 1);
+    // The request has no credential, so a user with a password looks like an unknown one.
+    let bob = cluster.connect(0);
+    cluster.send(bob, &registers("bob"));
+    cluster.send(bob, &post("ann", "private", None));
+    assert_eq!(cluster.texts(ann), ["private"]);
+    for name in ["nobody", "ann"] {
+        cluster.send(west, &messages_request(messages_request::Type::User, name));
+        assert_eq!(cluster.routes(west).into_iter().map(messages_of).collect::<Vec<_>>(), [[]], "{name}");
+    }
 }

@@ -57,9 +57,11 @@ impl Host {
 
     pub(super) fn with(attrs: &str) -> Self {
         let attrs = format!(r#"{{"clients": "127.0.0.1:1", {attrs}}}"#);
+        let mut attrs = serde_json::from_str(&attrs).expect("an object");
+        crate::service::testing::lift_restrictions(&mut attrs);
         let mut host = Self {
             now: Time::ZERO,
-            attrs: serde_json::from_str(&attrs).expect("an object"),
+            attrs,
             agents: SortedMap::new(),
             outputs: VecDeque::new(),
             held: SortedSet::new(),

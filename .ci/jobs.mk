@@ -386,7 +386,7 @@ slurm: $(build)
 	OVID_BIN=$(ovid) .ci/slurm python3 tests/python/run.py test_slurm
 
 # The latest comes first. A release is upgraded from that one, and the soak from all.
-releases = de728d56 $(call size,,5ceda3e8 fefb6314 86bc1ce9 57b29c28 5c4e4beb e5f38d5 d053322)
+releases = ec0766b9 $(call size,,de728d56 5ceda3e8 fefb6314 86bc1ce9 57b29c28 5c4e4beb e5f38d5 d053322)
 $(addprefix build/,$(releases)): build/%:
 	.ci/old-release $*
 upgrade/%: private inputs = $(program) tests/upgrade

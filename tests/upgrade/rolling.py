@@ -27,6 +27,8 @@ import ovid_chat
 FIRST_RELEASE = "d053322"
 # The releases whose chat has feature level 2.
 LEVEL_2_RELEASES = ("5c4e4beb", "57b29c28", "86bc1ce9", "fefb6314", "5ceda3e8", "de728d56")
+# The releases whose chat has feature level 3, the highest.
+LEVEL_3_RELEASES = ("ec0766b9",)
 SERVICES = {
     "store": Store,
     "local-stores": LocalStores,
@@ -181,22 +183,30 @@ def check_level(load: Load, level: int) -> None:
 
 
 def final_level(load: Load) -> int:
-    """The feature level once all servers are upgraded. No release can open the chat's log at level 3."""
+    """The feature level once all servers are upgraded."""
     return 3 if isinstance(load.cluster, Chat) else 1
 
 
+def release_level(load: Load, release: str) -> int:
+    """The feature level while a server runs the release, which cannot open a log at a higher one."""
+    if release == FIRST_RELEASE:
+        return 0
+    if not isinstance(load.cluster, Chat):
+        return 1
+    return 3 if release in LEVEL_3_RELEASES else 2 if release in LEVEL_2_RELEASES else 1
+
+
 def rolling(load: Load, release: str, old: Path, new: Path) -> None:
-    is_first = release == FIRST_RELEASE
-    has_level_2 = isinstance(load.cluster, Chat) and release in LEVEL_2_RELEASES
+    level = release_level(load, release)
     replace(load, 0, new, signal.SIGTERM)
     replace(load, 1, new, signal.SIGKILL)
-    check_level(load, 0 if is_first else 2 if has_level_2 else 1)
-    if not is_first:
+    check_level(load, level)
+    if release != FIRST_RELEASE:
         replace(load, 1, old, signal.SIGTERM)
         replace(load, 1, new, signal.SIGTERM)
     replace(load, 2, new, signal.SIGTERM)
     check_level(load, final_level(load))
-    replace_all(load, old if not is_first and final_level(load) == 1 else new)
+    replace_all(load, old if level == final_level(load) else new)
 
 
 def at_once(load: Load, _release: str, _old: Path, new: Path) -> None:

@@ -105,7 +105,7 @@ def form(cluster: Cluster) -> None:
 def read_from_another_host(cluster: Cluster) -> None:
     url = f"curl -s -w %{{http_code}} {host(FIRST)}:8500"
     for path in ("v1/kv/app/mode", "v1/kv/?keys", "v1/session/list", "api/backup", "v1/txn -X PUT -d []"):
-        cluster.run(SECOND, f"{url}/{path}", part="TOKEN403")
+        cluster.run(SECOND, f"{url}/{path}", part="403")
     cluster.run(SECOND, f"{url}/v1/catalog/nodes", part="]200")
     get = f"consul kv get -http-addr={host(FIRST)}:8500"
     cluster.run(SECOND, f"{get} -token=wrong app/mode", 1, "403")

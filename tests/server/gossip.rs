@@ -103,16 +103,10 @@ fn a_voter_with_a_duplicate_name_exits_with_a_failure() {
 }
 
 #[test]
-fn loopback_can_require_the_token_and_accept_another_host_name() {
+fn loopback_can_accept_another_host_name() {
     let (network, folder) = (loopback_network(), temp_dir());
-    let flags = ["--voters", "1", "--token", "t", "--require-token", "--origin", "http://consul:8080"];
-    let (daemon, _) = Daemon::start(network, 15, folder.path(), &flags);
-    daemon.wait_for(&["kv", "put", "a", "blue", "--token", "t"], str::is_empty);
-    assert_eq!(daemon.run(&["kv", "get", "a", "--token", "t"]).trim(), "blue");
-    for words in [&["kv", "get", "a"][..], &["kv", "get", "a", "--token", "u"], &["keys", "rotate"]] {
-        let output = daemon.run(words);
-        assert!(output.contains("require this daemon's token"), "{words:?}: {output}");
-    }
+    let (daemon, _) = Daemon::start(network, 15, folder.path(), &["--origin", "http://consul:8080"]);
+    daemon.wait_for(&["members"], |members| members.contains("alive"));
     let leader_at = |host: &str| daemon.fetch("GET /v1/status/leader", host);
     assert!(leader_at("consul:8080").starts_with("HTTP/1.1 200"));
     assert!(leader_at("other:8080").contains("--origin http://other:8080"));

@@ -1,5 +1,6 @@
 //! Tests the Keys section of the gossip daemon's page in a real browser, against real daemons.
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::gossip::Daemon;
@@ -24,6 +25,8 @@ fn keys_are_browsed_edited_and_deleted() {
     type_while_saving(page);
     leave_an_edit(page);
     edit_binary_values(page);
+    refuse_unreadable_names(page);
+    lose_responses(page);
     page.resize(360, 740);
     delete_a_lock(page);
     // The browser also logs each response with status 404 or 409.
@@ -61,7 +64,8 @@ fn create_and_edit(page: &mut Browser) {
     page.press("1");
     call(page, "PUT", path, "'theirs again'");
     click(page, "#key-save");
-    expect(page, "#key-outcome", "another client has changed this key");
+    expect(page, "#key-outcome", "Nothing was changed: this key has changed");
+    expect(page, "#key-theirs", "theirs again");
     expect_value(page, "mine/1");
     click(page, "#key-reload");
     expect_value(page, "theirs again");
@@ -137,6 +141,94 @@ fn edit_binary_values(page: &mut Browser) {
     expect(page, "#key-outcome", "is not base64");
 }
 
+fn refuse_unreadable_names(page: &mut Browser) {
+    page.evaluate("location.hash = '#new-key/'");
+    expect_value(page, "");
+    let keys = call(page, "GET", "kv/?keys", "null");
+    for name in ["/lead", "a//b", "a/../b", "."] {
+        type_into(page, "#key-name", name);
+        click(page, "#key-save");
+        expect(page, "#key-outcome", "Choose another name");
+    }
+    assert_eq!(call(page, "GET", "kv/?keys", "null"), keys);
+    type_into(page, "#key-name", "..hidden");
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "Saved.");
+    type_into(page, "#prefix", "..");
+    wait_until("only that key is listed", || page.text("#key-rows").trim() == "..hidden");
+}
+
+/// Changes take effect, but their responses are lost. While `window.cut` is set, so are those of reads.
+fn lose_responses(page: &mut Browser) {
+    page.evaluate(
+        "{ const real = fetch; window.fetch = async (url, options) => { const response = await real(url, options); \
+         if (window.cut && url === 'v1/txn') throw new TypeError('lost'); return response; } }",
+    );
+    let in_doubt = |page: &mut Browser, button| {
+        page.evaluate("window.cut = true");
+        click(page, button);
+        expect(page, "#key-outcome", "Your change may still take effect");
+    };
+    page.evaluate("location.hash = '#new-key/lost'");
+    wait_until("the editor is open", || page.evaluate("document.querySelector('#key-name').value") == "lost");
+    type_into(page, "#key-value", "one");
+    in_doubt(page, "#key-save");
+    page.evaluate("window.cut = false");
+    expect(page, "#key-outcome", "Saved.");
+
+    // The second save has an index that the first one has made stale.
+    type_into(page, "#key-value", "two");
+    in_doubt(page, "#key-save");
+    type_into(page, "#key-value", "three");
+    expect(page, "#key-outcome", "An earlier change may still take effect");
+    page.evaluate("window.cut = false; document.querySelector('#editor').requestSubmit()");
+    expect(page, "#key-outcome", "Saved.");
+    assert_eq!(call(page, "GET", "kv/lost?raw", "null"), "three");
+
+    type_into(page, "#key-value", "four");
+    in_doubt(page, "#key-save");
+    call(page, "PUT", "kv/lost", "'theirs'");
+    page.evaluate("window.cut = false");
+    expect(page, "#key-outcome", "Your change is not what is stored now");
+    expect(page, "#key-theirs", "theirs");
+    click(page, "#key-reload");
+    expect_value(page, "theirs");
+
+    // The same value is no conflict, whichever request has stored it.
+    type_into(page, "#key-value", "same");
+    call(page, "PUT", "kv/lost", "'same'");
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "Saved.");
+
+    click(page, "#key-delete");
+    in_doubt(page, "#key-really");
+    page.evaluate("window.cut = false");
+    expect(page, "#key-facts", "This key does not exist");
+    assert_eq!(page.text("#key-outcome"), "");
+}
+
+#[test]
+fn a_save_without_a_quorum_succeeds_once_the_quorum_is_back() {
+    let Some(mut browser) = browser() else { return };
+    let (network, folder, page) = (loopback_network(), temp_dir(), &mut browser);
+    let (first, line) = Daemon::start(network, 1, folder.path(), &["--voters", "2"]);
+    let join = line.split_whitespace().skip_while(|word| *word != "--join");
+    let (second, _) =
+        Daemon::start(network, 2, folder.path(), &join.chain(["--voters", "2"]).collect::<Vec<_>>());
+    page.open_address(&format!("http://{}:8080/#key/a", first.ip));
+    wait_until("there is a quorum", || call(page, "PUT", "kv/a", "'old'") == "true");
+    expect_value(page, "old");
+    type_into(page, "#key-value", "new");
+    second.process.signal(Signal::STOP);
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "No cluster leader");
+    second.process.signal(Signal::CONT);
+    wait_until("the quorum is back", || call(page, "PUT", "kv/b", "null") == "true");
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "Saved.");
+    assert_eq!(call(page, "GET", "kv/a?raw", "null"), "new");
+}
+
 fn delete_a_lock(page: &mut Browser) {
     let session = call(page, "PUT", "session/create", &format!("JSON.stringify({{ Name: {NAME:?} }})"));
     let session: Value = serde_json::from_str(&session).expect("JSON");
@@ -164,7 +256,7 @@ fn the_page_says_why_keys_are_unavailable() {
     let Some(mut browser) = browser() else { return };
     let (network, folder, page) = (loopback_network(), temp_dir(), &mut browser);
     let (lonely, _) = Daemon::start(network, 1, folder.path(), &["--voters", "3"]);
-    let (plain, _) = Daemon::start(network, 2, folder.path(), &[]);
+    let (plain, _) = Daemon::start(network, 2, folder.path(), &["--token", "right"]);
     page.open_address(&format!("http://{}:8080/#keys/", lonely.ip));
     expect(page, "#refusal", "No cluster leader: the group needs 3 daemons");
     expect(page, "#problems a", "voters");
@@ -172,11 +264,13 @@ fn the_page_says_why_keys_are_unavailable() {
     expect(page, "#refusal", "--voters 1");
     assert_eq!(page.text("#token-form"), "");
 
-    // A daemon requires no token on loopback, so this mocks a daemon on another host.
-    page.evaluate(
-        "const real = fetch; window.fetch = (url, options) => url.startsWith('ui/') \
-         || options.headers['x-consul-token'] === 'right' ? real(url, options) : new Response('', { status: 403 })",
-    );
+    // Behind a proxy, the browser does not count as the daemon's owner.
+    page.add_header("x-forwarded-for", "192.0.2.1");
+    page.open_address(&format!("http://{}:8080/", lonely.ip));
+    expect(page, "#refusal", "--admit-all");
+    assert!(!page.text("body").contains("host1"));
+    page.open_address(&format!("http://{}:8080/#keys/", plain.ip));
+    expect(page, "#refusal", "This needs a token");
     for (token, text) in [("wrong", "does not accept this token"), ("right", "--voters 1")] {
         type_into(page, "#token", token);
         click(page, "#token-form button");

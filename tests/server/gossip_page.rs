@@ -34,8 +34,6 @@ impl Agent for Host {
             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
                 let response = match &*request.path {
                     "/ui/overlays" => Some(choices(&self.overlays.iter().collect::<Vec<_>>())),
-                    // A page whose event stream is slow to open asks this to learn whether it is refused.
-                    "/api/members" => Some(HttpResponse::json(&Value::Array(Vec::new()))),
                     _ => self.page.request(now, exchange, request),
                 };
                 out.respond(

@@ -95,6 +95,11 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", &size);
     }
 
+    /// Adds a header to all later requests, as a proxy would.
+    pub(crate) fn add_header(&mut self, name: &str, value: &str) {
+        self.call("Network.setExtraHTTPHeaders", &json!({ "headers": { name: value } }));
+    }
+
     /// Opens a file and waits until the page is complete.
     pub(crate) fn open(&mut self, page: &Path) {
         self.open_address(&format!("file://{}", page.display()));

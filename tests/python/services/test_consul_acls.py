@@ -305,6 +305,29 @@ class OwnRoutesTest(AclCase):
             result = agent.ovid("register", str(agent.home / "new.hcl"), "--token", WEB)
             self.assertIn("Permission denied", result.stderr)
 
+    def test_what_consul_has_gained_since_the_version_of_the_other_tests(self) -> None:
+        agent = self.start()
+        for path in ["web/../vault/a", "web/%2e%2e/vault/a"]:
+            self.assertEqual(agent.exchange("PUT", f"kv/{path}", b"v", bearing(WEB))[0], 403, path)
+
+        agent.write("tokens/reader.hcl", 'secret_id = "reader" policies = ["builtin/global-read-only"]')
+        self.ok(agent.ovid("reload", "--token", ROOT))
+        statuses = [agent.exchange(it, "kv/vault/a", None, bearing("reader"))[0] for it in ("GET", "PUT")]
+        self.assertEqual(statuses, [200, 403])
+
+        def is_filtered(path: str, token: str) -> bool:
+            response = self.begin(agent, f"/v1/{path}", token).getresponse()
+            self.assertEqual(response.getheader("X-Consul-Default-ACL-Policy"), "deny", path)
+            return response.getheader("X-Consul-Results-Filtered-By-ACLs") == "true"
+
+        lists = """catalog/nodes catalog/services catalog/node/anna health/node/anna health/service/db
+            health/state/any agent/services agent/checks event/list kv/?keys kv/vault/?recurse"""
+        for path in lists.split():
+            found = [is_filtered(path, token) for token in (WEB_AND_NODES, "reader", "")]
+            self.assertEqual(found, [True, False, False], path)
+        for path in ["health/service/web", "agent/members", "kv/web/z/?recurse", "kv/vault/a"]:
+            self.assertFalse(is_filtered(path, WEB_AND_NODES), path)
+
     def test_commands_take_consuls_variable(self) -> None:
         agent = self.start()
         command = [OVID, "gossip", "kv", "get", "web/a", "--http", agent.http]

@@ -76,6 +76,7 @@ class RestrictionsTest(AgentCase):
             "kv/a/bc",
             "kv/a%2Fb",
             "kv//a//b",
+            "kv/c/../a/./b",
             "kv/%61/b",
             "catalog/nodes",
             "/api/services",

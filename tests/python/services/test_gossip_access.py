@@ -1,18 +1,21 @@
-"""Only its owner administers a gossip daemon, and no secret leaves it."""
+"""Other users only read a gossip daemon's catalog until its owner admits them, and no secret leaves it."""
 
 from __future__ import annotations
 
+import http.client
 import json
 import os
+import socket
 import subprocess
 import unittest
 from pathlib import Path
 
-from consul_support import ENVIRONMENT, LIMIT_SECONDS, OVID, Agent, AgentCase, run
+from consul_support import CONSUL, ENVIRONMENT, LIMIT_SECONDS, OVID, Agent, AgentCase, needs_consul, run
 from grading_support import wait_for
 
 OWNER, OTHER = 65533, 65534
 REFUSAL = "only for the daemon's user"
+PRIVATE = ["kv put a b", "kv get a", "kv delete a", "event deploy", "voters list", "reload"]
 ADMINISTRATIVE = [
     "keys rotate",
     "keys list",
@@ -30,13 +33,10 @@ ADMINISTRATIVE = [
 class UsersTest(AgentCase):
     def start(self, *flags: str, settings: str = "") -> Agent:
         self.folder.chmod(0o755)
-        # Other users may not be allowed to enter the checkout, but they can run an open file.
-        self.program = os.open(OVID, os.O_RDONLY)
-        self.addCleanup(os.close, self.program)
         agent = self.agent(1, "anna")
         agent.write("more.hcl", settings)
         os.chown(agent.home, OWNER, OWNER)
-        words = ["serve", "--config-dir", str(agent.folder), "--voters", "1", *flags]
+        words = [OVID, "gossip", "serve", "--config-dir", str(agent.folder), "--voters", "1", *flags]
         agent.process = self.start_as(OWNER, words, subprocess.DEVNULL)
         (agent.home / "log").touch()
         agent.token = "management"
@@ -44,9 +44,12 @@ class UsersTest(AgentCase):
         return agent
 
     def start_as(self, user: int, words: list[str], output: int) -> subprocess.Popen[bytes]:
+        # Other users may not be allowed to enter the checkout, but they can run an open file.
+        program = os.open(words[0], os.O_RDONLY)
+        self.addCleanup(os.close, program)
         process = subprocess.Popen(
-            [f"/proc/self/fd/{self.program}", "gossip", *words],
-            pass_fds=[self.program],
+            [f"/proc/self/fd/{program}", *words[1:]],
+            pass_fds=[program],
             user=user,
             group=user,
             cwd=self.folder,
@@ -59,14 +62,87 @@ class UsersTest(AgentCase):
         return process
 
     def run_as(self, user: int, agent: Agent, command: str) -> tuple[int, str]:
-        process = self.start_as(user, [*command.split(), "--http", agent.http], subprocess.PIPE)
+        return self.finish_as(user, [OVID, "gossip", *command.split(), "--http", agent.http])
+
+    def finish_as(self, user: int, words: list[str]) -> tuple[int, str]:
+        process = self.start_as(user, words, subprocess.PIPE)
         output = process.communicate(timeout=LIMIT_SECONDS)[0].decode()
         return process.returncode, output
 
-    def test_another_user_has_consuls_defaults_and_no_more(self) -> None:
-        agent = self.start()
-        for command in ["kv put a b", "kv get a", "members", "event deploy", "tags", "voters list", "reload"]:
+    def send_as_other(
+        self, agent: Agent, method: str, path: str, body: str = ""
+    ) -> http.client.HTTPConnection:
+        """A socket belongs to the user who creates it."""
+        connection = http.client.HTTPConnection(agent.http)
+        self.addCleanup(connection.close)
+        os.seteuid(OTHER)
+        try:
+            connection.sock = socket.create_connection((connection.host, connection.port), LIMIT_SECONDS)
+        finally:
+            os.seteuid(0)
+        connection.request(method, f"/v1/{path}", body)
+        return connection
+
+    def ask_as_other(self, agent: Agent, method: str, path: str, body: str = "") -> tuple[int, str]:
+        response = self.send_as_other(agent, method, path, body).getresponse()
+        return response.status, response.read().decode()
+
+    def test_another_user_only_reads_the_catalog(self) -> None:
+        check = 'check { args = ["echo", "PRIVATE"] interval = "1h" status = "passing" notes = "PRIVATE" }'
+        agent = self.start(settings=f'service {{ name = "web" {check} }}')
+        for command in PRIVATE:
+            status, output = self.run_as(OTHER, agent, command)
+            self.assertTrue(status != 0 and REFUSAL in output and "--admit-all" in output, (command, output))
+            self.assertEqual(self.run_as(OWNER, agent, command)[0], 0, command)
+        self.assertIn(REFUSAL, self.run_as(OTHER, agent, "monitor")[1])
+        self.assertEqual(self.ask_as_other(agent, "PUT", "agent/leave")[0], 403)
+        for command in ["members", "services", "tags"]:
             self.assertEqual(self.run_as(OTHER, agent, command)[0], 0, command)
+        status, health = self.ask_as_other(agent, "GET", "health/service/web")
+        self.assertTrue(status == 200 and "service:web" in health and "PRIVATE" not in health, health)
+        self.assertIn(b"PRIVATE", agent.exchange("GET", "health/service/web")[1])
+
+    @needs_consul
+    def test_consuls_command_needs_only_the_token(self) -> None:
+        agent = self.start("--token", "own")
+
+        def consul(command: str, words: str = "") -> tuple[int, str]:
+            return self.finish_as(
+                OTHER, [CONSUL, *command.split(), f"-http-addr={agent.http}", *words.split()]
+            )
+
+        self.assertIn("anna", consul("catalog nodes")[1])
+        self.assertIn(REFUSAL, consul("kv put", "-token=wrong a b")[1])
+        self.assertEqual(consul("kv put", "-token=own a b")[0], 0)
+
+    def test_only_a_rule_admits_another_user_if_acls_allow_by_default(self) -> None:
+        agent = self.start(settings='acl { enabled = true tokens { master = "management" } }')
+        for key in "public/a", "vault/a":
+            self.assertEqual(self.run_as(OWNER, agent, f"kv put {key} b")[0], 0)
+        self.assertEqual(self.ask_as_other(agent, "GET", "kv/?recurse")[0], 403)
+        agent.write("policies/public.hcl", 'key_prefix "public/" { policy = "read" }')
+        agent.write("tokens/anonymous.hcl", 'secret_id = "anonymous" policies = ["public"]')
+        self.assertEqual(agent.exchange("PUT", "agent/reload")[0], 200)
+        self.assertEqual(json.loads(self.ask_as_other(agent, "GET", "kv/?keys")[1]), ["public/a"])
+        for path in ["kv/public/a", "agent/leave", "event/fire/a"]:
+            self.assertEqual(self.ask_as_other(agent, "PUT", path)[0], 403, path)
+
+        # Without ACLs, a query that they have admitted does not get all rights.
+        index = agent.exchange("GET", "kv/?recurse")[2]
+        waiting = self.send_as_other(agent, "GET", f"kv/?recurse&index={index}")
+        self.ask_as_other(agent, "GET", "kv/public/a")
+        agent.write("more.hcl", "")
+        self.assertEqual(agent.exchange("PUT", "agent/reload")[0], 200)
+        agent.exchange("PUT", "kv/vault/a", b"c")
+        self.assertNotIn(b"vault", waiting.getresponse().read())
+
+    def test_with_admit_all_another_user_has_consuls_defaults_and_no_more(self) -> None:
+        agent = self.start("--admit-all", "--remote-scripts")
+        for command in PRIVATE:
+            self.assertEqual(self.run_as(OTHER, agent, command)[0], 0, command)
+        script = json.dumps({"Name": "a", "Args": ["true"], "Interval": "1h"})
+        self.assertEqual(self.ask_as_other(agent, "PUT", "agent/check/register", script)[0], 403)
+        self.assertEqual(agent.exchange("PUT", "agent/check/register", script.encode())[0], 200)
         for command in ADMINISTRATIVE:
             status, output = self.run_as(OTHER, agent, command)
             self.assertTrue(status != 0 and REFUSAL in output and "--token" in output, (command, output))

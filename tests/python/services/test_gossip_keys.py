@@ -23,14 +23,18 @@ class OperatorTest(AgentCase):
         self.assertTrue(wait_for(lambda: agents[0].request("GET", "kv/?keys")[0] == 200, LIMIT_SECONDS))
         return agents
 
-    def test_leading_and_repeated_slashes_are_ignored(self) -> None:
+    def test_slashes_and_dots_in_a_path_are_resolved(self) -> None:
         (agent,) = self.voters(1)
         agent.request("PUT", "kv/a//b", 1)
         agent.request("PUT", "kv/%2Fliteral", 2)
         self.assertEqual(agent.request("GET", "kv//a/b?raw"), (200, 1))
         for method, path in [("DELETE", "kv/a//?recurse"), ("DELETE", "kv//?recurse"), ("PUT", "kv//")]:
             self.assertEqual(agent.request(method, path)[0], 400, path)
-        self.assertIn("slash", kv(agent, "put", "/c", "3").stderr)
+        self.assertEqual(agent.request("GET", "kv/c/.././a/b?raw"), (200, 1))
+        for method, path in [("DELETE", "kv/a/c/../?recurse"), ("PUT", "kv/../a"), ("PUT", "kv/a%2F..%2Fb")]:
+            self.assertEqual(agent.request(method, path)[0], 400, path)
+        for key in "/c", "c//d", "c/../d":
+            self.assertIn("slash", kv(agent, "put", key, "3").stderr)
         exported = json.loads(self.ok(kv(agent, "export", "/")))
         self.assertEqual([entry["key"] for entry in exported], ["/literal", "a/b"])
 

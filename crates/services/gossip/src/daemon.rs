@@ -61,8 +61,8 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
-    Agent, Carries, Configure, Conn, Exchange, Framing, Guard, HttpAccess, HttpResponse, HttpSettings, Input,
-    LogKeeper, Mistake, NetworkRequest, Outbox, PortId, Refusal, Row, Setup, Stream,
+    Agent, Carries, Configure, Conn, Exchange, Framing, Guard, HttpAccess, HttpRequest, HttpResponse,
+    HttpSettings, Input, LogKeeper, Mistake, NetworkRequest, Outbox, PortId, Refusal, Row, Setup, Stream,
 };
 use ovid_log::values::{Change, ReplayCheck};
 
@@ -71,6 +71,7 @@ pub(crate) use self::acl::DENIED;
 use self::acl::{Rights, Tokens};
 use self::bridge::GossiperlBridge;
 pub(crate) use self::cluster::keys::Key;
+pub(crate) use self::consul::paths::resolve as resolve_path;
 use self::directory::Directory;
 use self::dns::{Dns, Questions};
 use self::gossiperl::Protocol;
@@ -196,6 +197,7 @@ impl Agent for Gossip {
 
     fn handle(&mut self, now: Time, input: Input<'_, Local>, out: &mut Outbox<Local>) {
         self.on_input(now, input, out);
+        self.announce_default_policy(out);
         if self.has_voter {
             self.quorum.to_voter.drain(..).for_each(|message| out.send(VOTER, message));
             // The voter would keep the process alive, although nobody can reach it without the daemon.
@@ -463,7 +465,16 @@ impl Gossip {
     }
 
     /// Executes a command. A command whose effect must survive a restart is persisted first.
-    fn command(&mut self, now: Time, pending: Pending, rights: &Rights, out: &mut Outbox<Local>) {
+    fn command(
+        &mut self,
+        now: Time,
+        pending: Pending,
+        (request, rights): (&HttpRequest, &Rights),
+        out: &mut Outbox<Local>,
+    ) {
+        if let Err(response) = self.authorize_scripts(request, &pending.command) {
+            return out.respond(pending.exchange, response);
+        }
         let overlay = &mut self.overlays[pending.overlay];
         if let Err(response) = access::authorize_registration(rights, &overlay.directory, &pending.command) {
             return out.respond(pending.exchange, response);

@@ -97,6 +97,7 @@ impl Service for Daemons {
             "name": peer.to_string(),
             "rack": (peer.0 % 2).to_string(),
             "http": [format!("127.0.0.1:{HTTP}")],
+            "admit_all": true,
             "handlers": ["user=handle"],
             "checks": [{
                 "id": JOB,

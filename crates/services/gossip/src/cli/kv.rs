@@ -17,6 +17,7 @@ use serde_json::Value;
 
 use super::client::{DaemonArgs, Target};
 use super::commands::{head, print, print_json, print_table, text};
+use crate::daemon::resolve_path;
 
 #[derive(Debug, Subcommand)]
 pub enum KvCommand {
@@ -149,8 +150,9 @@ fn get(GetArgs { read, key }: &GetArgs) -> anyhow::Result<Option<String>> {
 
 fn put(PutArgs { daemon, key, value, cas }: &PutArgs) -> anyhow::Result<Option<String>> {
     ensure!(
-        !key.starts_with('/'),
-        "a key must not start with a slash, because Consul's clients cannot read it"
+        resolve_path(key).as_ref() == Some(key),
+        "a key must not have a leading or repeated slash, or . or .. as a part, because Consul's clients \
+         cannot read it"
     );
     let mut bytes = value.clone().into_vec();
     if value == "-" {

@@ -69,8 +69,7 @@ pub struct ServeArgs {
     /// The DNS address (UDP and TCP) [default: 127.0.0.1:8600]
     #[arg(long, value_name = "ADDRESS")]
     dns: Option<SocketAddr>,
-    /// The token that other users need for administrative commands, and clients on other hosts to make
-    /// changes and to read keys
+    /// The token with which other users and hosts can do more than read the catalog
     #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this
@@ -128,9 +127,10 @@ pub struct ServeArgs {
     /// The DNS domain for service lookups: `NAME.service.DOMAIN` [default: ovid]
     #[arg(long, value_name = "DOMAIN", help_heading = "Clients")]
     domain: Option<String>,
-    /// Require the token on loopback too, so that other users of this host cannot read keys or make changes
-    #[arg(long, requires = "token", help_heading = "Clients")]
-    require_token: bool,
+    /// Let every client read keys and make changes without a token, as Consul does; with --token, only at
+    /// loopback addresses
+    #[arg(long, help_heading = "Clients")]
+    admit_all: bool,
     /// Accept requests for this host name on loopback, and from pages of this site, such as
     /// `http://consul:8500`; can be repeated
     #[arg(long, value_name = "URL", help_heading = "Clients")]
@@ -158,7 +158,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "NAME:PASSWORD", value_parser = user)]
     #[arg(help_heading = "Clients")]
     superuser: Option<(String, String)>,
-    /// Let clients register checks that run commands on this host
+    /// Let this user, root and clients with a token register checks that run commands on this host
     #[arg(long, help_heading = "Clients")]
     remote_scripts: bool,
     /// Exit when standard input, a pipe from the parent process, is closed
@@ -286,7 +286,7 @@ fn configuration(
         "https": options.https,
         "tls": options.tls.is_some(),
         "plain": args.plain,
-        "require_token": args.require_token,
+        "admit_all": args.admit_all,
         "origins": args.origin,
         "domain": options.domain,
         "handlers": args.event_handler,

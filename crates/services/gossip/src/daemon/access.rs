@@ -1,29 +1,34 @@
 //! Decides whether an HTTP request is served. A request has to pass each of these checks:
 //!
 //! 1. Consul's `http_config`: the blocked endpoints, and the networks that may write.
-//! 2. The daemon's `--token`, for changes and keys beyond loopback.
-//! 3. For an administrative route, the daemon's owner or a credential.
+//! 2. For an administrative route, the daemon's owner or a credential.
+//! 3. For any other route, the owner, a token, a policy or `admit_all`. Everyone else is a *stranger*, and gets
+//!    only [the routes of discovery](routes::is_discovery).
 //! 4. The [ACLs](super::acl). [`routes`] has the right that each route needs. Lists are filtered instead, by
 //!    [`Directory::seen_with`](super::directory::Directory::seen_with), the page and the quorum.
 //!
-//! **Invariant.** A request that waits carries its token's id in `user`, and gets the rights that the token
-//! has when it is answered. A reload that revokes a token therefore also ends its blocking queries.
+//! **Invariants.**
+//! - A request that waits carries its token's id in `user`, and gets the rights that the token has when it is
+//!   answered. A reload that revokes a token therefore also ends its blocking queries. Only a request that was
+//!   admitted without ACLs and without limits has no `user`.
+//! - A script check needs the owner or a token, whatever else admits a client.
 
 mod network;
 mod routes;
 
 use std::borrow::Cow;
 
-use ovid_agent::{HttpRequest, HttpResponse, Outbox, PortId};
+use ovid_agent::{HttpRequest, HttpResponse, NetworkRequest, Outbox, Output, PortId};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::network::Network;
 use self::routes::Audience;
 pub(super) use self::routes::authorize_registration;
-use super::acl::{self, Acl, Enforcement, Level, Resource, Rights, Tokens};
+use super::acl::{ANONYMOUS, Acl, DENIED, DISCOVERY, Enforcement, Level, Resource, Rights, STRANGER, Tokens};
+use super::model::{Command, Probe};
 use super::quorum::packet::Local;
 use super::requests::Addressee;
-use super::{Gossip, HTTP, quorum, refused};
+use super::{Gossip, HTTP, refused};
 
 /// The restrictions in Consul's files. A reload replaces them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,33 +74,101 @@ impl Gossip {
         request: &'r HttpRequest,
         path: &[&str],
     ) -> Result<(Cow<'r, HttpRequest>, Rights), HttpResponse> {
-        let is_change = request.method != "GET";
-        if (is_change || quorum::is_route(path)) && !self.may_change(port, request) {
-            let what = if is_change { "changes" } else { "keys" };
-            let why =
-                format!("{what} require this daemon's token: send the header Authorization: Bearer TOKEN");
-            return Err(refused(403, why));
-        }
         if routes::audience(request, path) == Audience::Owner && !self.may_administer(request, path) {
             let why = "this command is only for the daemon's user and root, over loopback: run it as one of \
                        them, or start the daemon with --token and pass that token";
             return Err(refused(403, why));
         }
-        if !self.tokens.are_checked() {
-            return Ok((Cow::Borrowed(request), Rights::default()));
-        }
-        let user = Some(self.tokens.identify(secrets(request).next().as_deref()));
-        let request = HttpRequest { user, ..request.clone() };
+        let request = match self.identify(port, request, path)? {
+            None => Cow::Borrowed(request),
+            user => Cow::Owned(HttpRequest { user, ..request.clone() }),
+        };
         let rights = self.authorize(&request)?;
-        Ok((Cow::Owned(request), rights))
+        Ok((request, rights))
+    }
+
+    /// The id of the token whose rights a request gets, or `None` if it needs none.
+    fn identify(
+        &self,
+        port: PortId,
+        request: &HttpRequest,
+        path: &[&str],
+    ) -> Result<Option<String>, HttpResponse> {
+        let has_acls = self.tokens.enforcement != Enforcement::Off;
+        let token = || has_acls.then(|| self.tokens.identify(secrets(request).next().as_deref()));
+        // The ACLs refuse a secret that they do not know.
+        let has_acl_token = || has_acls && secrets(request).next().is_some_and(|secret| secret != ANONYMOUS);
+        if request.may_control(None) || self.has_own_token(request) || has_acl_token() {
+            return Ok(token());
+        }
+        let (is_guarded, denies) = (self.needs_token_at(port), self.tokens.enforcement == Enforcement::Deny);
+        if self.settings.admit_all && !is_guarded {
+            return Ok(token());
+        }
+        if routes::is_discovery(request, path) {
+            return Ok(if denies { token() } else { Some(DISCOVERY.to_owned()) });
+        }
+        if denies && !is_guarded {
+            return Ok(token());
+        }
+        if self.tokens.admit_strangers() && !is_guarded {
+            return Ok(Some(STRANGER.to_owned()));
+        }
+        let remedy = if self.settings.token.is_some() {
+            "others send the daemon's token, in the header Authorization: Bearer TOKEN"
+        } else {
+            "to admit others, start the daemon with --token and give them that token, or with --admit-all"
+        };
+        Err(refused(
+            403,
+            format!("{DENIED}: this is only for the daemon's user and root, over loopback; {remedy}"),
+        ))
+    }
+
+    /// Refuses a script check from a client that has not proved who it is, because the script would run as
+    /// the daemon's user.
+    pub(super) fn authorize_scripts(
+        &self,
+        request: &HttpRequest,
+        command: &Command,
+    ) -> Result<(), HttpResponse> {
+        let checks = match command {
+            Command::Register { checks, .. } => &checks[..],
+            Command::RegisterCheck { check } => std::slice::from_ref(check),
+            _ => &[],
+        };
+        if !checks.iter().any(|check| matches!(check.probe, Probe::Script { .. }))
+            || request.may_control(None)
+            || self.has_own_token(request)
+            || secrets(request).next().is_some_and(|secret| self.tokens.authenticate(&secret).is_some())
+        {
+            return Ok(());
+        }
+        let why = "a check that runs a command is only for the daemon's user and root, over loopback; others \
+                   need the daemon's --token or an ACL token";
+        Err(refused(403, format!("{DENIED}: {why}")))
+    }
+
+    /// With ACLs, tells the clients in `out` the default policy, as Consul does in every response.
+    pub(super) fn announce_default_policy(&self, out: &mut Outbox<Local>) {
+        const HEADER: &str = "x-consul-default-acl-policy";
+        let Some(policy) = self.tokens.enforcement.default_policy() else { return };
+        for mut output in out.drain().collect::<Vec<_>>() {
+            if let Output::Outside(NetworkRequest::Respond { response, .. }) = &mut output
+                && response.header(HEADER).is_none()
+            {
+                response.headers.push((HEADER.to_owned(), policy.to_owned()));
+            }
+            out.push(output);
+        }
     }
 
     /// Applies the ACLs to a request that [`Self::admit`] has returned.
     pub(super) fn authorize(&self, request: &HttpRequest) -> Result<Rights, HttpResponse> {
+        let id = request.user.as_deref();
         if !self.tokens.are_checked() {
-            return Ok(Rights::default());
+            return self.tokens.rights(id);
         }
-        let id = request.user.as_deref().ok_or_else(acl::began_without_acls)?;
         let rights = match routes::audience(request, &request.segments()) {
             Audience::Anyone => return Ok(self.tokens.rights(id).unwrap_or_else(|_| Rights::none())),
             Audience::Clients => self.tokens.rights(id)?,
@@ -143,7 +216,7 @@ impl Gossip {
         let mut voters = self.overlays.first()?.adverts.iter();
         let (voter, advert) = voters
             .find(|(name, advert)| advert.acl > self.tokens.enforcement && **name != self.settings.name)?;
-        let policy = if advert.acl == Enforcement::Deny { "deny" } else { "allow" };
+        let policy = advert.acl.default_policy()?;
         Some(format!(
             "this daemon serves no client, because the voter {voter} has ACLs with the default policy \
              {policy} and this daemon does not: copy the voter's acl settings, policies and tokens, and reload"
@@ -159,14 +232,11 @@ impl Gossip {
         }
     }
 
-    /// Whether a request may change state or read keys, as far as `--token` is concerned. A request to a
-    /// loopback address may, unless `require_token` is set. Any other needs this token or one of the ACLs.
-    fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
-        let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize).map(|(at, _)| at);
-        (!self.settings.require_token && at.is_some_and(|at| at.ip().is_loopback()))
-            || (self.settings.token.is_none() && self.tokens.enforcement == Enforcement::Deny)
-            || self.has_own_token(request)
-            || secrets(request).next().is_some_and(|secret| self.tokens.authenticate(&secret).is_some())
+    /// Whether only a token admits others to a port. If the daemon has a `--token`, that holds beyond loopback,
+    /// so that a setting which is meant for the users of this host does not admit the network.
+    fn needs_token_at(&self, port: PortId) -> bool {
+        let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize);
+        self.settings.token.is_some() && !at.is_some_and(|(at, _)| at.ip().is_loopback())
     }
 
     /// A management token counts as a credential, except for a rotation, which reveals the cluster key.

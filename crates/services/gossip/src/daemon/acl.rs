@@ -49,7 +49,7 @@ pub(crate) enum Enforcement {
 }
 
 /// The tokens that a running daemon accepts.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Tokens {
     pub(super) enforcement: Enforcement,
     rights: BTreeMap<String, Rights>,
@@ -61,7 +61,12 @@ pub(super) struct Tokens {
 
 /// What a client may do. The default, which applies without ACLs, is everything.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rights(Option<Arc<Grant>>);
+pub(crate) struct Rights {
+    grant: Option<Arc<Grant>>,
+    /// Whether the client is a stranger who reads the catalog. It gets no free text, which could hold
+    /// secrets, and not the daemon's settings.
+    hides_details: bool,
+}
 
 #[derive(Debug)]
 struct Grant {
@@ -69,8 +74,16 @@ struct Grant {
     /// The level where no rule applies.
     default: Level,
     guards_lists: bool,
+    /// As in Consul, a client without a token is not told that results were withheld.
+    is_anonymous: bool,
 }
 
+/// The ids that stand in for a stranger's token: on the routes of discovery, and on the others. No secret
+/// has such an id.
+pub(super) const DISCOVERY: &str = "discovery";
+pub(super) const STRANGER: &str = "stranger";
+/// The header that tells a client that its token may not read some of the results.
+pub(super) const FILTERED: &str = "x-consul-results-filtered-by-acls";
 /// The well-known secret of the token for clients that have none.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 /// Consul's clients recognise a refusal by these words.
@@ -85,23 +98,49 @@ impl Enforcement {
     pub(crate) fn of(acl: Option<&Acl>) -> Self {
         acl.map_or(Self::Off, |acl| if acl.denies { Self::Deny } else { Self::Allow })
     }
+
+    pub(super) fn default_policy(self) -> Option<&'static str> {
+        match self {
+            Self::Off => None,
+            Self::Allow => Some("allow"),
+            Self::Deny => Some("deny"),
+        }
+    }
 }
 
 impl Tokens {
     /// `own` is the daemon's `--token`, which has all rights.
     pub(super) fn new(acl: Option<&Acl>, own: Option<&SecretText>) -> Self {
         let enforcement = Enforcement::of(acl);
-        let Some(Acl { denies, guards_lists, tokens, default, dns }) = acl.cloned() else {
-            return Self::default();
+        let Acl { denies, guards_lists, tokens, default, dns } = acl.cloned().unwrap_or_default();
+        let (level, anonymous) = (if denies { Level::Deny } else { Level::Write }, token_id(ANONYMOUS));
+        let grant = |id: &str, rules: &Rules, default| {
+            Rights::of(Grant { rules: rules.clone(), default, guards_lists, is_anonymous: id == anonymous })
         };
-        let level = if denies { Level::Deny } else { Level::Write };
-        let grant = |rules| Rights(Some(Arc::new(Grant { rules, default: level, guards_lists })));
-        let own = own.map(|own| (token_id(own.expose()), Rights::default()));
-        let rights = tokens.into_iter().map(|(id, rules)| (id, grant(rules))).chain(own).collect();
+        let mut rights: BTreeMap<_, _> =
+            tokens.iter().map(|(id, rules)| (id.clone(), grant(id, rules, level))).collect();
+        rights.extend(own.filter(|_| acl.is_some()).map(|own| (token_id(own.expose()), Rights::default())));
+        if !denies {
+            let usual = if acl.is_some() {
+                rights.get(&default).cloned().unwrap_or_else(Rights::none)
+            } else {
+                Rights::default()
+            };
+            rights.insert(DISCOVERY.to_owned(), Rights { hides_details: true, ..usual });
+            // `allow` is what a file gets that names no default policy, so it must not open the daemon. A
+            // stranger gets only what a rule grants.
+            let rules = tokens.get(&default).filter(|rules| rules.grant_anything());
+            rights.extend(rules.map(|rules| (STRANGER.to_owned(), grant(&default, rules, Level::Deny))));
+        }
         Self { enforcement, rights, default, dns, lockout: None }
     }
 
-    /// Whether any request can be refused.
+    /// Whether a policy admits clients without a token, although the default policy does not deny.
+    pub(super) fn admit_strangers(&self) -> bool {
+        self.rights.contains_key(STRANGER)
+    }
+
+    /// Whether the ACLs can refuse a request.
     pub(super) fn are_checked(&self) -> bool {
         self.enforcement != Enforcement::Off || self.lockout.is_some()
     }
@@ -116,48 +155,74 @@ impl Tokens {
         self.rights.get(&token_id(secret)).filter(|_| secret != ANONYMOUS)
     }
 
-    pub(super) fn rights(&self, id: &str) -> Result<Rights, HttpResponse> {
+    pub(super) fn rights(&self, id: Option<&str>) -> Result<Rights, HttpResponse> {
         match &self.lockout {
             Some(why) => Err(refused(403, format!("{DENIED}: {why}"))),
             None => self.rights_despite_lockout(id),
         }
     }
 
-    pub(super) fn rights_despite_lockout(&self, id: &str) -> Result<Rights, HttpResponse> {
-        if self.enforcement == Enforcement::Off {
-            return Ok(Rights::default());
+    pub(super) fn rights_despite_lockout(&self, id: Option<&str>) -> Result<Rights, HttpResponse> {
+        if let Some(rights) = id.and_then(|id| self.rights.get(id)) {
+            return Ok(rights.clone());
         }
-        // Consul's clients recognise the first words.
-        let unknown = || refused(403, "ACL not found: this daemon's files do not define the token");
-        self.rights.get(id).cloned().ok_or_else(unknown)
+        match (id, self.enforcement) {
+            (None, Enforcement::Off) => Ok(Rights::default()),
+            // Whether the daemon would admit this client now is no longer known.
+            (None | Some(DISCOVERY | STRANGER), _) | (_, Enforcement::Off) => {
+                Err(refused(500, "the ACLs changed while the request was waiting: send it again")
+                    .not_a_refusal())
+            }
+            // Consul's clients recognise the first words.
+            _ => Err(refused(403, "ACL not found: this daemon's files do not define the token")),
+        }
     }
 
     pub(super) fn dns_rights(&self) -> Option<Rights> {
-        self.rights(&self.dns).ok()
+        self.rights(Some(&self.dns)).ok()
     }
-}
-
-/// The response to a blocking query whose token was not noted, because it began without ACLs.
-pub(super) fn began_without_acls() -> HttpResponse {
-    refused(500, "ACLs were enabled while the request was waiting: send it again").not_a_refusal()
 }
 
 impl Rights {
     pub(super) fn none() -> Self {
-        Self(Some(Arc::new(Grant { rules: Rules::default(), default: Level::Deny, guards_lists: false })))
+        Self::of(Grant {
+            rules: Rules::default(),
+            default: Level::Deny,
+            guards_lists: false,
+            is_anonymous: true,
+        })
+    }
+
+    fn of(grant: Grant) -> Self {
+        Self { grant: Some(Arc::new(grant)), hides_details: false }
     }
 
     pub(super) fn are_unlimited(&self) -> bool {
-        self.0.is_none()
+        self.grant.is_none() && !self.hides_details
+    }
+
+    pub(super) fn hides_details(&self) -> bool {
+        self.hides_details
+    }
+
+    /// The same client, as if there were no ACLs.
+    pub(super) fn without_rules(&self) -> Self {
+        Self { grant: None, hides_details: self.hides_details }
+    }
+
+    /// Whether the client gets the header [`FILTERED`] if it applies.
+    pub(super) fn learns_of_filtering(&self) -> bool {
+        self.grant.as_ref().is_some_and(|grant| !grant.is_anonymous)
     }
 
     /// Whether both come from the same token.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
+        self.grant.as_ref().map(Arc::as_ptr) == other.grant.as_ref().map(Arc::as_ptr)
+            && self.hides_details == other.hides_details
     }
 
     pub(super) fn guards_lists(&self) -> bool {
-        self.0.as_ref().is_some_and(|grant| grant.guards_lists)
+        self.grant.as_ref().is_some_and(|grant| grant.guards_lists)
     }
 
     pub(super) fn reads(&self, resource: Resource, name: &str) -> bool {
@@ -171,14 +236,14 @@ impl Rights {
         check: &Check,
         service: impl FnOnce() -> Option<&'a String>,
     ) -> bool {
-        self.are_unlimited()
+        self.grant.is_none()
             || check.service.is_empty()
             || service().is_some_and(|name| self.reads(Resource::Service, name))
     }
 
     /// `name` is empty for a resource without names.
     pub(super) fn allows(&self, resource: Resource, name: &str, level: Level) -> bool {
-        let Some(grant) = &self.0 else { return true };
+        let Some(grant) = &self.grant else { return true };
         // As in Consul, the default policy never grants management rights.
         let default = if resource == Resource::Acl { Level::Deny } else { grant.default };
         grant.rules.level(resource, name).unwrap_or(default) >= level
@@ -186,11 +251,11 @@ impl Rights {
 
     /// Whether every name that starts with `prefix` has at least `level`.
     pub(super) fn allows_all(&self, resource: Resource, prefix: &str, level: Level) -> bool {
-        self.0.as_ref().is_none_or(|grant| grant.levels(resource, prefix).all(|found| found >= level))
+        self.grant.as_ref().is_none_or(|grant| grant.levels(resource, prefix).all(|found| found >= level))
     }
 
     pub(super) fn reads_any(&self, resource: Resource) -> bool {
-        self.0.as_ref().is_none_or(|grant| grant.levels(resource, "").any(|found| found >= Level::Read))
+        self.grant.as_ref().is_none_or(|grant| grant.levels(resource, "").any(|found| found >= Level::Read))
     }
 
     pub(super) fn require(&self, resource: Resource, name: &str, level: Level) -> Result<(), HttpResponse> {
@@ -248,7 +313,7 @@ mod tests {
                 rules.merge(&Rules::parse(&rule).expect("valid"));
             }
             let default = if denies { Level::Deny } else { Level::Write };
-            let rights = Rights(Some(Arc::new(Grant { rules, default, guards_lists: false })));
+            let rights = Rights::of(Grant { rules, default, guards_lists: false, is_anonymous: false });
             let mut keys = vec![prefix.clone()];
             for at in 0..40 {
                 keys.extend(["a", "b", "c"].map(|end| format!("{}{end}", keys[at])));

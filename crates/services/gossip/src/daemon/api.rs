@@ -38,7 +38,7 @@ impl Gossip {
                 return self.command(
                     now,
                     Pending { exchange, overlay: index, command, response },
-                    rights,
+                    (request, rights),
                     out,
                 );
             }

@@ -26,6 +26,7 @@ use ovid_agent::{
 
 use self::subscribers::StoredSubscribers;
 use self::view::{UNSUPPORTED, View, ViewContext};
+use super::acl::Rights;
 use super::consul::Outcome;
 use super::directory::Directory;
 use super::gossiperl::clients::is_client;
@@ -303,7 +304,7 @@ impl GossiperlBridge {
         now: Time,
         overlay: &str,
         exchange: Exchange,
-        request: &HttpRequest,
+        request: (&HttpRequest, &Rights),
     ) -> Outcome {
         match self.views.get_mut(overlay) {
             Some(view) => view.request(now, exchange, request),

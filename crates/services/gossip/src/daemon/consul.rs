@@ -37,9 +37,11 @@ pub(crate) mod fields;
 mod filter;
 pub(super) mod indenter;
 pub(super) mod listing;
+pub(super) mod paths;
 mod responses;
 #[cfg(test)]
 mod tests;
+mod withheld;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -57,6 +59,7 @@ use self::blocking_queries::BlockingQueries;
 pub(crate) use self::blocking_queries::WAITING_MAX;
 pub(super) use self::description::API_VERSION;
 pub(super) use self::responses::{node_id, uuid};
+use super::acl::FILTERED;
 use super::cluster::Cluster;
 use super::directory::{Directory, Topic};
 use super::model::Command;
@@ -238,15 +241,18 @@ pub(super) fn read(directory: &Directory, local: Local<'_>, request: &HttpReques
     };
     let response = HttpResponse::from(answer.unwrap_or_else(|| Err(unknown(request))));
     let response = if request.param("pretty").is_some() { pretty(response) } else { response };
-    with_index(response, directory, request, path)
+    with_headers(response, directory, request, path)
 }
 
-fn with_index(
-    response: HttpResponse,
+fn with_headers(
+    mut response: HttpResponse,
     directory: &Directory,
     request: &HttpRequest,
     path: &[&str],
 ) -> HttpResponse {
+    if response.status == 200 && withheld::is_filtered(directory, path) {
+        response = response.with_header(FILTERED, "true");
+    }
     let Some(topic) = catalog::topic(path) else {
         return response;
     };

@@ -166,7 +166,7 @@ impl Directory {
 
     /// The whole directory, for an endpoint that applies [`Self::rights`] in a way of its own.
     pub(super) fn unfiltered(&self) -> Cow<'_, Self> {
-        self.seen_with(&Rights::default())
+        self.seen_with(&self.rights.without_rules())
     }
 
     pub(super) fn rights(&self) -> &Rights {

@@ -13,8 +13,10 @@ impl Problem {
     /// The problem as a client sees it. Its text can name any member, but hiding the whole problem would
     /// make the daemon look healthy.
     pub(super) fn seen_with(&self, rights: &Rights, own: &str) -> Self {
-        let hidden = "this daemon has a problem, whose description needs a token with agent:read";
-        let text = if rights.reads(Resource::Agent, own) { &self.text } else { hidden };
+        let hidden =
+            "this daemon has a problem, whose description needs a token (with ACLs, one with agent:read)";
+        let is_shown = rights.reads(Resource::Agent, own) && !rights.hides_details();
+        let text = if is_shown { &self.text } else { hidden };
         Self { kind: self.kind, text: text.to_owned() }
     }
 }

@@ -134,7 +134,7 @@ impl Gossip {
             return out.respond(exchange, response);
         }
         if GossiperlBridge::is_route(request) {
-            // Handle this before checking the daemon's token, because gossiperl's REST API has its own users
+            // Handle this before the daemon's own checks, because gossiperl's REST API has its own users
             // and tokens.
             if let Some(bridge) = &mut self.bridge {
                 out.respond(exchange, bridge.rest(now, request));
@@ -168,7 +168,7 @@ impl Gossip {
         let index = match self.overlay_of(request) {
             Ok(Addressee::Own(index)) => index,
             Ok(Addressee::Gossiperl(name)) => {
-                return self.gossiperl_request(now, &name, exchange, request, out);
+                return self.gossiperl_request(now, &name, exchange, (request, rights), out);
             }
             Err(response) => return out.respond(exchange, response),
         };
@@ -195,7 +195,12 @@ impl Gossip {
         match path {
             ["v1", ..] => match overlay.consul.write(&overlay.directory, request) {
                 Ok((Some(command), response)) => {
-                    self.command(now, Pending { exchange, overlay: index, command, response }, rights, out);
+                    self.command(
+                        now,
+                        Pending { exchange, overlay: index, command, response },
+                        (request, rights),
+                        out,
+                    );
                 }
                 Ok((None, response)) | Err(response) => out.respond(exchange, response),
             },
@@ -288,7 +293,7 @@ impl Gossip {
         now: Time,
         overlay: &str,
         exchange: Exchange,
-        request: &HttpRequest,
+        request: (&HttpRequest, &Rights),
         out: &mut Outbox<Local>,
     ) {
         let Some(bridge) = &mut self.bridge else { return };

@@ -31,10 +31,10 @@ pub(super) struct Settings {
     pub(super) https: Vec<SocketAddr>,
     /// Allows unencrypted HTTP on non-loopback addresses.
     pub(super) plain: bool,
-    /// The token that clients need to make changes through a non-loopback HTTP port.
+    /// The token that admits others than the owner.
     pub(super) token: Option<SecretText>,
-    /// Whether loopback ports need the token too.
-    pub(super) require_token: bool,
+    /// Whether clients need no token, as in Consul. If there is a `token`, this applies only on loopback.
+    pub(super) admit_all: bool,
     pub(super) restrictions: Restrictions,
     /// The sites whose pages may use the HTTP ports, and further names by which clients reach them.
     pub(super) origins: Vec<String>,
@@ -160,7 +160,7 @@ impl Settings {
             https: setup.attr_or("https", Vec::new())?,
             plain: setup.attr_or("plain", false)?,
             token: setup.attr("token")?,
-            require_token: setup.attr_or("require_token", false)?,
+            admit_all: setup.attr_or("admit_all", false)?,
             restrictions: setup.attr_or("restrictions", Restrictions::default())?,
             origins: setup.attr_or("origins", Vec::new())?,
             // As in Consul, a server is expected to come back, and a client is not.
@@ -192,9 +192,6 @@ impl Settings {
         if self.token.as_ref().is_some_and(|token| token.expose().is_empty()) {
             return Err(Mistake::in_attr("token", "the token must not be empty"));
         }
-        if self.require_token && self.token.is_none() {
-            return Err(Mistake::in_attr("require_token", "it needs a \"token\""));
-        }
         let is_site =
             |origin: &&String| origin.split_once("://").is_some_and(|(_, host)| !host.contains('/'));
         if let Some(origin) = self.origins.iter().find(|origin| !is_site(origin)) {
@@ -209,8 +206,10 @@ impl Settings {
                 );
                 return Err(Mistake::in_attr("http", what));
             }
-            if self.token.is_none() && !self.restrictions.denies_by_default() {
-                let what = format!("{at} is open to other hosts: it needs a \"token\" to authorise changes");
+            if self.token.is_none() && !self.admit_all && !self.restrictions.denies_by_default() {
+                let what = format!(
+                    "{at} is open to other hosts: it needs a \"token\", or \"admit_all\" if they may all change anything"
+                );
                 return Err(Mistake::in_attr("http", what));
             }
         }

@@ -19,6 +19,7 @@ fn attrs(number: u32, join: &[&str]) -> Value {
     json!({
         "name": format!("m{number}"),
         "http": [format!("127.0.0.1:{HTTP_PORT}")],
+        "admit_all": true,
         "overlays": [{ "at": format!("10.0.0.{}:7946", number + 1), "key": KEY.to_text(), "join": join }],
     })
 }

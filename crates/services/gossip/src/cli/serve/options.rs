@@ -62,7 +62,7 @@ impl Options {
     /// Resolves the options. Adds a warning for each setting in the files that is not applied as written.
     pub(super) fn of(args: &ServeArgs, configured: &mut Configured) -> anyhow::Result<Self> {
         let Configured { settings: files, restrictions, warnings, .. } = configured;
-        let is_guarded = args.token.is_some() || restrictions.denies_by_default();
+        let is_guarded = args.token.is_some() || args.admit_all || restrictions.denies_by_default();
         let (overlay, port, domain) =
             if args.config_dir.is_empty() { ("default", 7946, "ovid") } else { ("dc1", 8301, "consul") };
         let port = args.port.or(files.port("ports.serf_lan", Some(port)));
@@ -276,7 +276,9 @@ mod tests {
                 .contains("instead of 0.0.0.0:8500; to accept connections from other hosts, pass --token"),
             "{warnings}"
         );
-        assert_eq!(shown(options("--plain --token t", hcl).0.http), ["0.0.0.0:8500"]);
+        for flags in ["--plain --token t", "--plain --admit-all"] {
+            assert_eq!(shown(options(flags, hcl).0.http), ["0.0.0.0:8500"]);
+        }
         for (policy, expected) in [("allow", "127.0.0.1:8500"), ("deny", "0.0.0.0:8500")] {
             let hcl = format!(r#"{hcl} acl {{ enabled = true default_policy = "{policy}" }}"#);
             assert_eq!(shown(options("--plain", &hcl).0.http), [expected]);

@@ -6,6 +6,7 @@ use crate::daemon::acl::Level::{Read, Write};
 use crate::daemon::acl::Resource::{Acl, Agent, Event, Keyring, Node, Operator, Service};
 use crate::daemon::acl::{Rights, denied};
 use crate::daemon::consul::path_end;
+use crate::daemon::consul::paths::resolve;
 use crate::daemon::directory::Directory;
 use crate::daemon::model::{CheckDefinition, Command};
 
@@ -19,6 +20,29 @@ pub(super) enum Audience {
     Operators,
     /// The route is administrative.
     Owner,
+}
+
+/// Whether a route is open to strangers, because discovery needs it. Every other route is private.
+pub(super) fn is_discovery(request: &HttpRequest, path: &[&str]) -> bool {
+    request.method == "GET"
+        && matches!(
+            path,
+            // The page's files have no data, and the commands find the daemon by its list of clusters.
+            ["" | "style.css" | "script.js"]
+                | ["ui", "overlays"]
+                | ["api", "members" | "services" | "problems"]
+                | ["sd", "prometheus"]
+                | ["v1", "status", "leader" | "peers"]
+                | ["v1", "catalog", "datacenters" | "nodes" | "services"]
+                | ["v1", "catalog", "service" | "node" | "node-services", ..]
+                | ["v1", "health", "service" | "node" | "checks" | "state", ..]
+                | ["v1", "coordinate", "datacenters" | "nodes"]
+                | ["v1", "coordinate", "node", ..]
+                // Prometheus learns its datacenter from `self`.
+                | ["v1", "agent", "self" | "version" | "members" | "services" | "checks"]
+                | ["v1", "agent", "service", ..]
+                | ["v1", "agent", "health", "service", ..]
+        )
 }
 
 pub(super) fn audience(request: &HttpRequest, path: &[&str]) -> Audience {
@@ -187,7 +211,7 @@ pub(super) fn consul_paths(request: &HttpRequest) -> Vec<String> {
         }
     };
     let decoded = path_end(&segments);
-    let plain: String = decoded.split_inclusive('/').filter(|segment| *segment != "/").collect();
+    let plain = resolve(&decoded).unwrap_or_default();
     paths.extend([request.path.clone(), format!("/{decoded}"), format!("/{plain}")]);
     paths
 }

@@ -85,9 +85,14 @@ impl Level {
 }
 
 impl Rules {
-    /// The built-in policy `global-management`.
-    pub(crate) fn management() -> Self {
-        Self::on_all(Resource::ALL.map(|(resource, _)| (resource, Level::Write)))
+    /// The rules of a built-in policy, which has one level for everything.
+    pub(crate) fn global(level: Level) -> Self {
+        Self::on_all(Resource::ALL.map(|(resource, _)| (resource, level)))
+    }
+
+    pub(super) fn grant_anything(&self) -> bool {
+        let tables = self.exact.0.values().chain(self.prefixes.0.values());
+        tables.flat_map(BTreeMap::values).any(|level| *level > Level::Deny)
     }
 
     /// Rules that apply to all names of each resource.

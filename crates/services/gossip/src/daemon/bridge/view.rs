@@ -14,6 +14,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Done, Exchange, HttpRequest, HttpResponse, Outbox};
 use serde_json::{Value, json};
 
+use super::super::acl::Rights;
 use super::super::api::command_of;
 use super::super::consul::{self, Consul, Outcome};
 use super::super::coordinate::Coordinate;
@@ -175,15 +176,27 @@ impl View {
     }
 
     /// Handles an HTTP request.
-    pub(super) fn request(&mut self, now: Time, exchange: Exchange, request: &HttpRequest) -> Outcome {
+    pub(super) fn request(
+        &mut self,
+        now: Time,
+        exchange: Exchange,
+        (request, rights): (&HttpRequest, &Rights),
+    ) -> Outcome {
         if let Some(response) = self.page.request(now, exchange, request) {
             return Outcome::Respond(response);
         }
         let response = match (&*request.method, &request.segments()[..]) {
-            (_, ["v1", ..]) => return self.consul.request(now, &self.directory, exchange, request),
+            (_, ["v1", ..]) => {
+                return self.consul.request(now, &self.directory.seen_with(rights), exchange, request);
+            }
             (_, ["sd", "prometheus"]) => prometheus::targets(&self.directory, request),
             ("GET", ["api", "members"]) => HttpResponse::json(&self.member_list()),
-            ("GET", ["api", "problems"]) => HttpResponse::json(&self.directory.problems()),
+            ("GET", ["api", "problems"]) => {
+                let problems = self.directory.problems().iter();
+                HttpResponse::json(
+                    &problems.map(|it| it.seen_with(rights, self.directory.own())).collect::<Vec<_>>(),
+                )
+            }
             ("GET", ["api", "services"]) => HttpResponse::json(&json!([])),
             ("POST", ["api", path @ ..]) => {
                 let Some(command) = command_of(path, request) else {

@@ -17,7 +17,7 @@ pub(super) const REVISION: &str = concat!("ovid-", env!("CARGO_PKG_VERSION"));
 pub(super) fn of(directory: &Directory, local: Local<'_>) -> Value {
     let member = directory.member(directory.own());
     let dns = local.dns.iter().flat_map(|(at, _)| [format!("tcp://{at}"), format!("udp://{at}")]);
-    json!({
+    let mut description = json!({
         "Config": {
             "Datacenter": directory.overlay(),
             "NodeName": directory.own(),
@@ -26,18 +26,21 @@ pub(super) fn of(directory: &Directory, local: Local<'_>) -> Value {
             "Revision": REVISION,
             "Version": API_VERSION,
         },
-        "DebugConfig": {
+        "Coord": member.map(|member| coordinates::of(member, local)),
+        "Member": member.map(|member| AgentMember::of(directory, member)),
+        "Meta": member.into_iter().flat_map(metadata).collect::<SortedMap<_, _>>(),
+    });
+    if !directory.rights().hides_details() {
+        description["DebugConfig"] = json!({
             "Datacenter": directory.overlay(),
             "NodeName": directory.own(),
             "DNSAddrs": dns.collect::<Vec<_>>(),
             "DNSPort": local.dns.map_or(-1, |(at, _)| i32::from(at.port())),
             "DNSDomain": local.dns.map(|(_, domain)| format!("{}.", domain.trim_end_matches('.'))),
-        },
-        "Coord": member.map(|member| coordinates::of(member, local)),
-        "Member": member.map(|member| AgentMember::of(directory, member)),
-        "Stats": stats(directory, local.has_acls),
-        "Meta": member.into_iter().flat_map(metadata).collect::<SortedMap<_, _>>(),
-    })
+        });
+        description["Stats"] = stats(directory, local.has_acls);
+    }
+    description
 }
 
 /// The statistics that `consul info` prints. All values must be strings.

@@ -8,7 +8,7 @@ use ovid_service::Slice;
 
 use super::catalog::{list, names_and_tags, select};
 use super::responses::{Check, FlatService, HealthEntry, Node};
-use super::with_index;
+use super::with_headers;
 use crate::daemon::directory::{Directory, Instance};
 use crate::daemon::model::Member;
 
@@ -55,7 +55,7 @@ impl Listing {
             items: items.into_iter(),
             json: vec![b'['],
         };
-        Some((listing, with_index(HttpResponse::json(&()), directory, request, path)))
+        Some((listing, with_headers(HttpResponse::json(&()), directory, request, path)))
     }
 
     /// Does one slice, and returns the body after the last one.

@@ -226,13 +226,15 @@ impl<'a> Check<'a> {
         check: &'a model::Check,
         service: Option<&'a model::Service>,
     ) -> Self {
+        // An output can quote a URL with its password, a command or the body of a response.
+        let detail = |text: &'a str| if directory.rights().hides_details() { "" } else { text };
         Self {
             node: &member.name,
             check_id: &check.id,
             name: &check.name,
             status: check.status,
-            notes: &check.notes,
-            output: &check.output,
+            notes: detail(&check.notes),
+            output: detail(&check.output),
             service_id: &check.service,
             service_name: service.map_or("", |service| &service.name),
             service_tags: service.map_or(&[], |service| &service.tags),

@@ -32,7 +32,9 @@ const RECOVERY: &[&str] = &["acl.tokens.agent_recovery", "acl.tokens.agent_maste
 const DEFAULT: &[&str] = &["acl.tokens.default", "acl_token"];
 const DNS: &[&str] = &["acl.tokens.dns"];
 
-const MANAGEMENT_POLICY: &str = "global-management";
+/// Consul's built-in policies, each with the level that it grants for everything.
+const BUILT_IN: [(&str, Level); 2] =
+    [("global-management", Level::Write), ("builtin/global-read-only", Level::Read)];
 /// The fields of Consul's tokens that neither grant nor limit anything, in normalised form.
 const DESCRIPTIVE: [&str; 7] =
     ["accessorid", "description", "local", "createtime", "hash", "createindex", "modifyindex"];
@@ -72,7 +74,7 @@ impl RestrictionFiles {
     }
 
     pub(super) fn add_policy(&mut self, name: &str, policy: &Value) -> Result<(), FieldError> {
-        if name == MANAGEMENT_POLICY || self.policies.contains_key(name) {
+        if built_in(name).is_some() || self.policies.contains_key(name) {
             return Err(FieldError::new("", format!("there is already a policy {name:?}: rename the file")));
         }
         self.policies.insert(name.to_owned(), Rules::parse(policy)?);
@@ -115,8 +117,13 @@ impl RestrictionFiles {
             None => Fields::of(field, link)?.text("Name")?,
         };
         let found = self.policies.get(&name).cloned();
-        found.or_else(|| (name == MANAGEMENT_POLICY).then(Rules::management)).ok_or_else(|| {
-            FieldError::new(field, format!("there is no policy {name:?}: add policies/{name}.hcl"))
+        found.or_else(|| built_in(&name)).ok_or_else(|| {
+            let remedy = if name.contains('/') {
+                format!("name a file in policies/, or {}", BUILT_IN.map(|(name, _)| name).join(" or "))
+            } else {
+                format!("add policies/{name}.hcl")
+            };
+            FieldError::new(field, format!("there is no policy {name:?}: {remedy}"))
         })
     }
 
@@ -150,7 +157,7 @@ impl RestrictionFiles {
         };
         acl.tokens.entry(token_id(ANONYMOUS)).or_default();
         let recovery = Rules::on_all([(Resource::Agent, Level::Write), (Resource::Node, Level::Read)]);
-        for (names, rules) in [(MANAGEMENT, Rules::management()), (RECOVERY, recovery)] {
+        for (names, rules) in [(MANAGEMENT, Rules::global(Level::Write)), (RECOVERY, recovery)] {
             if let Some(id) = first(&self.token_ids, names) {
                 acl.tokens.entry(id).or_default().merge(&rules);
             }
@@ -163,6 +170,10 @@ impl RestrictionFiles {
         }
         acl
     }
+}
+
+fn built_in(name: &str) -> Option<Rules> {
+    BUILT_IN.into_iter().find(|(known, _)| *known == name).map(|(_, level)| Rules::global(level))
 }
 
 /// The value of the first of these settings that is present.

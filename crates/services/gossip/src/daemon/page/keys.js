@@ -55,11 +55,13 @@ function followPrefix(prefix, openName, signal) {
   let index = 0;
   const update = async () => {
     const parameters = { keys: "", separator: "/", index, wait: "60s" };
-    const { text, response } = await askDaemon(`v1/kv/${encodeURIComponent(prefix)}`, { parameters, expected: 404, signal });
+    // The browser would resolve these two prefixes as a part of the URL.
+    const asked = prefix === "." || prefix === ".." ? "" : prefix;
+    const { text, response } = await askDaemon(`v1/kv/${encodeURIComponent(asked)}`, { parameters, expected: 404, signal });
     index = response.headers.get("x-consul-index") ?? 0;
     if (openName !== null) await loadKey(openName, signal);
     showRefusals({ keys: null });
-    showKeyList(prefix, response.ok ? JSON.parse(text) : [], openName);
+    showKeyList(prefix, response.ok ? JSON.parse(text).filter((name) => name.startsWith(prefix)) : [], openName);
   };
   repeat(signal, update, (error) => {
     index = 0;

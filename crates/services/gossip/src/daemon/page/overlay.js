@@ -60,7 +60,7 @@ function followOverlay(onChange) {
 }
 
 async function checkAccess() {
-  const error = await askDaemon("api/members", { signal: AbortSignal.timeout(LOAD_MS_MAX) }).then(() => null, (it) => it);
+  const error = await askDaemon("ui/state", { signal: AbortSignal.timeout(LOAD_MS_MAX) }).then(() => null, (it) => it);
   if (stream?.readyState !== EventSource.OPEN) showRefusals({ cluster: error?.status === 403 ? error : null });
 }
 

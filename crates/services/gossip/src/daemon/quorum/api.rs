@@ -79,7 +79,7 @@ pub(super) enum Continuation {
 const COMMAND_BYTES_MAX: usize = 1_000_000;
 const LAST_CONTACT: &str = "x-consul-lastcontact";
 
-/// Whether a request is for this module. Where changes need the token, these routes need it even for reads.
+/// Whether a request is for this module.
 pub(in crate::daemon) fn is_route(path: &[&str]) -> bool {
     matches!(
         path,

@@ -20,6 +20,7 @@ fn world() -> World<Gossip> {
         let attrs = json!({
             "name": format!("m{}", peer.0),
             "http": [format!("127.0.0.1:{HTTP_PORT}")],
+            "admit_all": true,
             "overlays": [
                 overlay("default", 7946, "own", &super::super::Key::new([1; 32]).to_text()),
                 overlay("staging", 7956, "own", &super::super::Key::new([2; 32]).to_text()),

@@ -1,5 +1,6 @@
 //! Tests of a single daemon. Each test acts as the runtime: it supplies the inputs and executes the outputs.
 
+mod access;
 mod configuration;
 
 use std::collections::VecDeque;

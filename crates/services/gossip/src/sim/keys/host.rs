@@ -44,6 +44,7 @@ impl Host {
         let mut attrs = json!({
             "name": name,
             "http": [format!("127.0.0.1:{HTTP}")],
+            "admit_all": true,
             "overlays": [{ "at": at(&peer), "key": Key::new([7; 32]).to_text(), "join": join }],
         });
         let Some(voters) = voters else {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::{Call, invalid};
 use crate::daemon::consul::body;
 use crate::daemon::consul::fields::Fields;
+use crate::daemon::consul::paths::{has_dots, resolve};
 use crate::daemon::quorum::store::{Backup, Command, Exported, Op, Query, Read, Verb, check_entry};
 
 /// The maximum number of operations in a transaction, as in Consul.
@@ -16,7 +17,7 @@ const OPS_MAX: usize = 128;
 
 pub(super) fn kv(request: &HttpRequest) -> Result<Call, HttpResponse> {
     let KvRequest { key, operation } = consul_kv::parse(request)?;
-    let key = if request.path.contains("//") { collapse_slashes(&key, &operation)? } else { key };
+    let key = plain_key(&request.path, key, &operation)?;
     let op = match operation {
         Operation::Get(shape, options) => {
             let is_raw = shape == Shape::Raw;
@@ -82,16 +83,32 @@ pub(super) fn restore(request: &HttpRequest) -> Result<Call, HttpResponse> {
     }
 }
 
-/// Removes leading and repeated slashes from a key. Clients rely on this, because Consul redirects them to
-/// the normalised path.
-fn collapse_slashes(key: &str, operation: &Operation) -> Result<String, HttpResponse> {
-    // Never normalise a recursive delete. If `$NAME` were empty, a script that deletes `app/$NAME/` would
+/// Resolves the slashes and dots in a key's path, before the ACLs see the key. Clients rely on this, because
+/// Consul redirects them to the plain path. A slash that is written as `%2F` is a part of the name.
+fn plain_key(path: &str, key: String, operation: &Operation) -> Result<String, HttpResponse> {
+    let is_prefix =
+        matches!(operation, Operation::DeleteTree | Operation::Get(Shape::Tree | Shape::Names { .. }, _));
+    // A prefix ends with the start of a name, and names can start with dots.
+    let resolved_bytes =
+        |text: &str| if is_prefix { text.rfind('/').map_or(0, |at| at + 1) } else { text.len() };
+    if !path.contains("//") && !has_dots(&path[..resolved_bytes(path)]) {
+        // Such a key stays readable and deletable, because a transaction or an earlier version can store it.
+        if matches!(operation, Operation::Put { .. }) && has_dots(&key) {
+            return Err(error(400, "nothing was changed, because the key has . or .. as a part: remove it"));
+        }
+        return Ok(key);
+    }
+    // Never resolve a recursive delete. If `$NAME` were empty, a script that deletes `app/$NAME/` would
     // delete all of `app/`.
     if *operation == Operation::DeleteTree {
-        return Err(error(400, "nothing was deleted, because the prefix has a leading or repeated slash"));
+        let why =
+            "nothing was deleted, because the prefix has a leading or repeated slash, or . or .. as a part";
+        return Err(error(400, why));
     }
-    let key: String = key.split_inclusive('/').filter(|segment| *segment != "/").collect();
-    consul_kv::check_key(&key, matches!(operation, Operation::Get(Shape::Tree | Shape::Names { .. }, _)))?;
+    let (folders, rest) = key.split_at(resolved_bytes(&key));
+    let key =
+        resolve(folders).ok_or_else(|| error(400, "the key's .. leads out of /v1/kv/: remove it"))? + rest;
+    consul_kv::check_key(&key, is_prefix)?;
     Ok(key)
 }
 

@@ -13,7 +13,7 @@ use super::sieve::{Items, Sieve};
 use super::{Call, Continuation};
 use crate::daemon::acl::Level::{self, List, Write};
 use crate::daemon::acl::Resource::{Key, Node, Service, Session};
-use crate::daemon::acl::{DENIED, Rights, Tokens, began_without_acls};
+use crate::daemon::acl::{DENIED, Rights, Tokens};
 use crate::daemon::quorum::packet::Local;
 use crate::daemon::quorum::store::{self, Command, Op, Query, Read, Registration, Verb};
 use crate::daemon::quorum::{Quorum, Reply};
@@ -114,12 +114,11 @@ impl Quorum {
         for (exchange, (then, requester)) in &mut self.pending {
             let Continuation::RespondOrRead { read, .. } = then else { continue };
             let result = match requester {
-                Some(requester) => tokens.rights(&requester.token).and_then(|rights| {
+                Some(requester) => tokens.rights(Some(&requester.token)).and_then(|rights| {
                     requester.rights = rights;
                     authorize_read(&requester.rights, read)
                 }),
-                None if tokens.are_checked() => Err(began_without_acls()),
-                None => Ok(()),
+                None => tokens.rights(None).map(drop),
             };
             refused.extend(result.err().map(|response| (*exchange, response)));
         }

@@ -7,7 +7,7 @@ use ovid_service::Slice;
 use ovid_service::consul_kv::error;
 use serde::Deserialize;
 
-use crate::daemon::acl::{Level, Resource, Rights};
+use crate::daemon::acl::{FILTERED, Level, Resource, Rights};
 use crate::daemon::quorum::node_updates::take_value;
 use crate::daemon::quorum::store::folder_of;
 
@@ -18,6 +18,7 @@ pub(in crate::daemon) struct Sieve {
     unread: Bytes,
     json: Vec<u8>,
     is_empty: bool,
+    has_withheld: bool,
     last_folder: String,
 }
 
@@ -62,7 +63,15 @@ impl Sieve {
         };
         let start = body.iter().position(|byte| *byte == b'[').filter(|_| !sees_all)?;
         let (json, unread) = (body[..=start].to_vec(), body.slice(start..));
-        Some(Self { rights, items, unread, json, is_empty: true, last_folder: String::new() })
+        Some(Self {
+            rights,
+            items,
+            unread,
+            json,
+            is_empty: true,
+            has_withheld: false,
+            last_folder: String::new(),
+        })
     }
 
     /// Does one slice. After the last one, it puts the result into `response` and returns true.
@@ -82,7 +91,10 @@ impl Sieve {
             slice.spend(before - self.unread.len());
         }
         self.json.extend_from_slice(self.unread.strip_prefix(b"[").unwrap_or(&self.unread));
-        // The response is the same as if the hidden keys did not exist.
+        if self.has_withheld && self.rights.learns_of_filtering() {
+            response.headers.push((FILTERED.to_owned(), "true".to_owned()));
+        }
+        // The status and the body are the same as if the hidden keys did not exist.
         let needs_item = match &self.items {
             Items::Entries { .. } => true,
             Items::Names { prefix, .. } => !prefix.is_empty(),
@@ -108,6 +120,7 @@ impl Sieve {
         };
         let resource = if matches!(self.items, Items::Sessions) { Resource::Session } else { Resource::Key };
         if !self.rights.reads(resource, &name) {
+            self.has_withheld = true;
             return Ok(None);
         }
         let Items::Names { prefix, separator } = &self.items else { return Ok(Some(json)) };

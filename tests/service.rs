@@ -136,10 +136,16 @@ fn ovid_new_writes_a_crate_and_overwrites_nothing() {
         text("crates/services/service/src/lib.rs")
     );
     assert!(read("Cargo.lock").contains("my-queue") && !read("Cargo.lock").contains("ovid-chat"));
-    let stale = folder.path().join("a/my-queue/vendor/ovid/src/stale.rs");
-    fs::write(&stale, "").unwrap();
-    new(&["--upgrade", "a/my-queue"]).ok();
-    assert!(!stale.exists() && read("vendor/ovid/src/lib.rs") == text("src/lib.rs"));
+    let upgrade = || new(&["--upgrade", "a/my-queue"]).ok();
+    assert!(!upgrade().contains("former"));
+    for (number, file) in [(1, "src/added.rs"), (2, "src/lib.rs")] {
+        fs::write(folder.path().join("a/my-queue/vendor/ovid").join(file), "// mine").unwrap();
+        let kept = format!("vendor/ovid-before-upgrade-{number}");
+        assert!(upgrade().contains(&kept));
+        assert_eq!(read(&format!("{kept}/{file}")), "// mine");
+    }
+    assert!(!folder.path().join("a/my-queue/vendor/ovid/src/added.rs").exists());
+    assert_eq!(read("vendor/ovid/src/lib.rs"), text("src/lib.rs"));
     new(&["--upgrade", "a"]).fails(2, &["a is not a crate"]);
     new(&["a"]).fails(2, &["a already exists"]);
     new(&["two words"]).fails(2, &["is not a valid service name"]);

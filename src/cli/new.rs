@@ -25,7 +25,8 @@ pub(super) struct NewArgs {
     /// in the crate's folder vendor/ovid]
     #[arg(long, value_name = "DIR|URL")]
     ovid: Option<String>,
-    /// Replace vendor/ovid in the existing crate NAME with this program's source
+    /// Replace vendor/ovid in the existing crate NAME with this program's source, and keep the former folder
+    /// beside it if it differs
     #[arg(long, conflicts_with = "ovid")]
     upgrade: bool,
 }
@@ -77,17 +78,17 @@ fn upgrade(folder: &Path) -> anyhow::Result<ExitCode> {
         is_copy || !copy.exists(),
         "{shown}/{VENDORED} was not written by `ovid new`: move it away first"
     );
-    // The former copy stays in place until the new one is complete.
-    let [new, old] = ["new", "old"].map(|ending| copy.with_extension(format!("upgrade-{ending}")));
-    for left_over in [&new, &old] {
-        let _ = fs::remove_dir_all(left_over);
+    let files = source::copy()?;
+    if !is_copy || !holds_only(&copy, &files) {
+        // The former copy stays in place until the new one is complete.
+        let new = copy.with_extension("upgrade-new");
+        let _ = fs::remove_dir_all(&new);
+        write(&new, files)?;
+        if is_copy {
+            keep_former(&copy)?;
+        }
+        fs::rename(&new, &copy).with_context(|| format!("cannot replace {shown}/{VENDORED}"))?;
     }
-    write(&new, source::copy()?)?;
-    let moved = if is_copy { fs::rename(&copy, &old) } else { Ok(()) };
-    moved
-        .and_then(|()| fs::rename(&new, &copy))
-        .with_context(|| format!("cannot replace {shown}/{VENDORED}"))?;
-    let _ = fs::remove_dir_all(&old);
     show(&[format!("{shown}/{VENDORED} is now ovid {}", env!("CARGO_PKG_VERSION"))])?;
     if manifest.contains(VENDORED) {
         fit_lock_file(folder);
@@ -97,6 +98,31 @@ fn upgrade(folder: &Path) -> anyhow::Result<ExitCode> {
         )])?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether `folder` has exactly these files.
+fn holds_only(folder: &Path, files: &[(String, String)]) -> bool {
+    fn count_files(path: &Path) -> usize {
+        match path.read_dir() {
+            Ok(entries) if !path.is_symlink() => entries.flatten().map(|it| count_files(&it.path())).sum(),
+            _ => 1,
+        }
+    }
+    let is_there =
+        |(file, text): &(String, String)| fs::read(folder.join(file)).is_ok_and(|it| it == text.as_bytes());
+    count_files(folder) == files.len() && files.iter().all(is_there)
+}
+
+/// Moves the former copy aside. This program does not have the source of other versions, so it cannot tell
+/// the builder's edits from their differences, and keeps all files.
+fn keep_former(copy: &Path) -> anyhow::Result<()> {
+    let mut names = (1..=u32::MAX).map(|number| copy.with_file_name(format!("ovid-before-upgrade-{number}")));
+    let kept = names.find(|path| path.symlink_metadata().is_err()).context("no name is free")?;
+    fs::rename(copy, &kept).with_context(|| format!("cannot move {}", copy.display()))?;
+    show(&[format!(
+        "the former source is in {}: carry over any changes that you made in it, and then delete it",
+        kept.display()
+    )])
 }
 
 fn write(folder: &Path, files: Vec<(String, String)>) -> anyhow::Result<()> {

@@ -212,7 +212,7 @@ cpython/sample: $(build)
 netns-tests = netns/overlay netns/machines netns/homes netns/consul
 netns/%: private inputs = $(common) tests/netns $(uses)
 netns/overlay: private uses = crate:server
-netns/machines: private uses = crate:kvs crate:chat
+netns/machines: private uses = crate:kvs crate:chat crate:gossip crate:herd
 netns/homes netns/homes-in-time: private uses = crate:herd
 netns/consul: private uses = crate:gossip
 $(netns-tests): netns/%: $(build)

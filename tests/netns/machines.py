@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Tests what loopback hides: a store on three machines, and a 2017 chat client on another machine than its server.
+"""Tests what loopback hides: a store on three machines, what crosses the network in plaintext, and a 2017 chat
+client on another machine than its server.
 
 Takes a few seconds, in namespaces like those of `overlay.py`:
 
@@ -11,9 +12,11 @@ Exit status: 0 passed, 1 failed, 2 wrong arguments, 3 namespaces are not availab
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import os
 import socket
+import ssl
 import struct
 import subprocess
 import sys
@@ -42,6 +45,14 @@ CHAT_PORT = 4201
 BACKLOG = 5000
 # Longer than the kernel's delay before it probes a nearly closed window with a part of a frame.
 STALL_SECONDS = 0.7
+TLS = {
+    "certificate": "tls/certificate.pem",
+    "key": "tls/key.pem",
+    "authority": "tls/authority.pem",
+    "links": True,
+}
+TOKEN = "a token that is long enough"
+ETH_P_ALL = 3
 
 
 class Machines:
@@ -84,7 +95,7 @@ def wait(holds: Callable[[], bool]) -> bool:
     return True
 
 
-def write_store(file: str, boxes: list[str], **settings: str) -> None:
+def write_store(file: str, boxes: list[str], **settings: object) -> None:
     entries: dict[str, object] = {"store": {"type": "kvs", "replicas": len(boxes), "boxes": boxes}}
     for number, box in enumerate(boxes):
         entries[f"box-{number}"] = {"type": "box", "box": box, "attrs": {"plain": True, **settings}}
@@ -98,13 +109,139 @@ def control_from_afar(machines: Machines) -> None:
     machines.expect(0, f"grid run afar.json {box}", 2, "needs a token")
     os.environ["OVID_CONTROL_TOKEN"] = "short"
     machines.expect(0, f"grid run afar.json {box}", 2, "16 to 512 bytes")
-    os.environ["OVID_CONTROL_TOKEN"] = "a token that is long enough"
+    os.environ["OVID_CONTROL_TOKEN"] = TOKEN
     process = machines.start(0, f"grid run afar.json {box}")
     machines.expect(1, "grid reload afar.json", 0, f"{box} reloaded")
     del os.environ["OVID_CONTROL_TOKEN"]
     for machine in (0, 1):
         machines.expect(machine, "grid reload afar.json", 1, "set OVID_CONTROL_TOKEN")
     process.kill()
+
+
+def write_box(file: str, machine: int, agent: dict[str, object], **settings: object) -> str:
+    """Writes a grid of one box with TLS, which hosts `agent` under the name `it`. Returns the box's address."""
+    box = f"{host(machine)}:6000"
+    own = {"type": "box", "box": box, "attrs": {"tls": TLS, "data": "boxes", **settings}}
+    where = {"boxes": [box]} if "replicas" in agent else {"box": box}
+    Path(file).write_text(json.dumps({"it": {**where, **agent}, "own": own}))
+    return box
+
+
+def terminal(machine: int, **fields: object) -> dict[str, object]:
+    overlay = {"at": f"{host(machine)}:6100", "join": [f"{host(0)}:6100"], "routes": {"app": 1}}
+    return {"type": "tty", "attrs": {"overlay": {**overlay, **fields}}}
+
+
+def refuse_plaintext(machines: Machines) -> None:
+    """Each unencrypted port outside loopback is refused by a check, a start and a reload."""
+    at, idle = f"{host(0)}:6200", {"type": "dummy"}
+    log = {"jetstream": {"servers": [f"nats://{host(1)}:4222"], "stream": "s", "sync": False}}
+    store = {"type": "kvs", "replicas": 1, "attrs": {"http": at, "tokens": ["t"]}}
+    box = write_box("idle.json", 0, idle)
+    process = machines.start(0, f"grid run idle.json {box}")
+    machines.expect(0, "grid reload idle.json", 0, "reloaded")
+    cases: list[tuple[dict[str, object], dict[str, object], str]] = [
+        (terminal(0, tls=False), {}, 'the overlay no "tls": false'),
+        (idle, {"http": at}, 'add "tls": true to its setting "http"'),
+        ({"type": "irc", "attrs": {"at": at}}, {}, 'the agent the attribute "tls": true'),
+        ({"type": "messenger", "attrs": {"clients": at, "log": "local"}}, {}, f"the port of it at {at}"),
+        ({"type": "kvs", "attrs": {"log": log}}, {}, "write it as tls://"),
+        (store, {}, 'the agent the attribute "tls": true'),
+    ]
+    for agent, settings, remedy in cases:
+        write_box("open.json", 0, agent, **settings)
+        machines.expect(0, "grid check open.json", 1, remedy)
+        machines.expect(0, f"grid run open.json {box}", 2, remedy)
+        machines.expect(0, "grid reload open.json", 1, 'the setting "plain": true')
+        write_box("open.json", 0, agent, plain=True, **settings)
+        machines.expect(0, "grid check open.json", 0, "1 box")
+    machines.expect(0, "grid reload open.json", 1, "restart the box")
+    process.kill()
+    process.wait()
+
+    Path("password").write_text("sesame")
+    machines.expect(0, f"herd serve --data herd --password password --irc {at}", 2, "pass --plain")
+    machines.expect(0, f"herd status --http {at}", 2, "on the node's machine")
+    machines.expect(0, f"gossip members --http {at}", 2, "pass --plain")
+    machines.expect(0, f"gossip members --http {at} --plain", 2, "no gossip daemon")
+    machines.expect(0, f"server 0 2 10000 --overlay --bind {host(0)}", 2, "pass --plain")
+
+    # No file shows the connections that an agent makes later.
+    box = "127.0.0.1:6000"
+    entries = {"it": {"box": box, **terminal(0, at="127.0.0.1:6100", join=[f"{host(1)}:6100"])}}
+    Path("dial.json").write_text(json.dumps(entries))
+    with Path("dial.log").open("w") as errors:
+        process = subprocess.Popen(machines.words(0, f"grid run dial.json {box} --data dial"), stderr=errors)
+    if not wait(lambda: f"{host(1)}:6100 is outside loopback" in Path("dial.log").read_text()):
+        raise Failed("a box on loopback dials another machine without TLS")
+    process.kill()
+    entries["own"] = {"type": "box", "box": box, "attrs": {"control": at}}
+    Path("dial.json").write_text(json.dumps(entries))
+    machines.expect(0, "grid check dial.json", 1, f"the control port at {at}")
+
+
+def overhear(machines: Machines, text: str, plain: bool) -> bytes:
+    """Sends `text` through one box's control port, an overlay and another box's control port, from and to a
+    third machine. Returns the packets."""
+    processes = []
+    for machine in (0, 1):
+        agent = terminal(machine, tls=False) if plain else terminal(machine)
+        box = write_box(f"{machine}.json", machine, agent, control="0.0.0.0:6001", plain=plain)
+        processes.append(machines.start(machine, f"grid run {machine}.json {box}"))
+    machines.expect(2, "grid status 1.json", 0, "it")
+    packets, shown = [], Path("shown")
+    with (
+        socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL)) as tap,
+        shown.open("w") as file,
+    ):
+        words = machines.words(2, "grid attach 1.json it")
+        processes.append(subprocess.Popen(words, stdin=subprocess.PIPE, stdout=file))
+
+        def arrives() -> bool:
+            machines.expect(2, "grid attach 0.json it --linger 0", 0, "", text)
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    packets.append(tap.recv(1 << 16, socket.MSG_DONTWAIT))
+            return text in shown.read_text()
+
+        if not wait(arrives):
+            raise Failed(f"{text!r} has not crossed the overlay")
+    if not plain:
+        machines.expect(2, "grid reload 0.json", 0, "reloaded")
+        machines.expect(0, f"cert --out other --name {host(0)}", 0, "")
+        Path("other.json").write_text(Path("0.json").read_text().replace("tls/", "other/"))
+        machines.expect(2, "grid status other.json", 1, "cannot be reached with TLS")
+        join_without_certificate()
+    for process in reversed(processes):
+        process.kill()
+        process.wait()
+    return b"".join(packets)
+
+
+def join_without_certificate() -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations("tls/authority.pem")
+    with socket.create_connection((host(0), 6100), LIMIT_SECONDS) as stranger:
+        try:
+            context.wrap_socket(stranger, server_hostname=host(0)).recv(1)
+        except ssl.SSLError as error:
+            if "CERTIFICATE_REQUIRED" in str(error):
+                return
+            raise
+    raise Failed("an overlay admits a member without a certificate")
+
+
+def encrypt(machines: Machines) -> None:
+    machines.expect(0, f"cert --out tls --name {host(0)} --name {host(1)}", 0, "")
+    refuse_plaintext(machines)
+    os.environ["OVID_CONTROL_TOKEN"] = TOKEN
+    text = "meet at noon"
+    for plain in (False, True):
+        packets = overhear(machines, text, plain)
+        for secret in (text, TOKEN):
+            if (secret.encode() in packets) != plain:
+                raise Failed(f"with plain={plain}, {secret!r} is {'not ' * plain}on the wire")
+    del os.environ["OVID_CONTROL_TOKEN"]
 
 
 def operate_stores(machines: Machines) -> None:
@@ -261,6 +398,7 @@ def main() -> int:
     def test(machines: Machines, _options: argparse.Namespace) -> None:
         read_backlog(machines)
         control_from_afar(machines)
+        encrypt(machines)
         operate_stores(machines)
 
     return run_in_namespaces(argparse.ArgumentParser(description=__doc__), test)

@@ -91,6 +91,7 @@ class Server:
         self.log = folder / f"server{number}.err"
         words = ["ip", "netns", "exec", f"server{number}", str(binary), "server"]
         words += [str(number), str(count), str(MASTER_PORT), "--bind", host(number), "--stdin", "-v"]
+        words += ["--plain"]
         words += ["--link-base", str(LINK_BASE), "--overlay", "--join", f"{host(0)}:{LINK_BASE}", *OPTIONS]
         with self.log.open("wb") as log:
             self._process = subprocess.Popen(

@@ -124,7 +124,6 @@ fn both_sides_report_missing_encryption_and_untrusted_certificates() {
 fn servers_with_an_invalid_certificate_do_not_start() {
     let solo = Solo::new("127.0.0.1", r#""tls": "tls","#);
     solo.refuses(&[], &["tls.certificate: cannot read", "`ovid cert`"]);
-    solo.refuses(&["--plain"], &["--plain turns encryption off", "remove one"]);
     for (name, until, expected) in [
         ("127.0.0.1", 2001, "certificate expired"),
         ("127.0.0.9", 4000, "other servers reach this one at 127.0.0.1; `ovid cert --name 127.0.0.1`"),
@@ -145,4 +144,6 @@ fn servers_with_an_invalid_certificate_do_not_start() {
 fn a_server_on_the_network_needs_tls_or_plain() {
     Solo::new("10.1.2.3", "")
         .refuses(&[], &["10.1.2.3 is not a loopback address", "set \"tls\" in that file", "--plain"]);
+    Solo::new("10.1.2.3", r#""tls": "tls", "clusterSecret": "sesame", "discoveryPort": 8888,"#)
+        .refuses(&[], &["enables discovery", "--plain"]);
 }

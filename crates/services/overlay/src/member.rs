@@ -50,6 +50,9 @@ pub struct MemberSettings {
     /// Whether to encrypt connections with TLS, using the box's certificate. Only members that run on a box
     /// have a certificate.
     pub tls: bool,
+    /// Allows a member that runs on its own thread, and so has no TLS, to listen outside loopback. On a box,
+    /// the box's setting `plain` decides.
+    pub plain: bool,
     /// The maximum message size in bytes. It may be at most 4 MiB and must be the same on all members.
     pub message_bytes_max: usize,
     /// The parameters of the membership protocol.
@@ -65,6 +68,7 @@ impl MemberSettings {
             contacts: Vec::new(),
             overlay: String::new(),
             tls: false,
+            plain: false,
             message_bytes_max: 1 << 20,
             options: Options::default(),
         }

@@ -27,6 +27,7 @@ mod control;
 #[cfg(feature = "full")]
 pub mod database;
 mod document;
+mod encryption;
 mod errors;
 mod finding;
 mod http;
@@ -70,6 +71,15 @@ pub const LOG_ATTR: &str = "log";
 /// The attribute that puts an agent on an overlay. The box interprets and removes this attribute, so the
 /// agent never sees it.
 pub(crate) const OVERLAY_ATTR: &str = "overlay";
+
+/// The attributes that the agent itself sees: all but those that the box interprets.
+pub(crate) fn own_attrs(attrs: &ovid_agent::Attrs) -> ovid_agent::Attrs {
+    let mut own = attrs.clone();
+    for name in [LOG_ATTR, OVERLAY_ATTR, PART_ATTR, BACKUP_ATTR] {
+        own.0.remove(name);
+    }
+    own
+}
 
 #[cfg(test)]
 mod tests;

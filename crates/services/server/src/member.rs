@@ -94,6 +94,12 @@ impl<A: Application + Send + 'static> RunningApplication<A> {
     ) -> anyhow::Result<Self> {
         settings.check().map_err(anyhow::Error::msg)?;
         anyhow::ensure!(!settings.tls, "only members on a box can use TLS: this one has no certificate");
+        anyhow::ensure!(
+            settings.plain || settings.at.ip().to_canonical().is_loopback(),
+            "{} is outside loopback, and is not encrypted: run the member on a box with TLS, or on a trusted \
+             network set `plain` in its settings",
+            settings.at
+        );
         let (unix_ms, seed) = now_and_seed();
         let participant = Participant::new(application, settings, seed, Calendar::new(unix_ms));
         let on_bytes = move |line: &[u8]| on_line(&String::from_utf8_lossy(line));

@@ -35,8 +35,8 @@ pub struct ServeArgs {
     /// Also serve the web page and the HTTP API on this port of 127.0.0.1, or on this address
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     http: Option<SocketAddr>,
-    /// Allow unencrypted connections on addresses other than loopback, for trusted networks; otherwise the
-    /// nodes file has to set "tls"
+    /// Allow unencrypted connections outside loopback, for trusted networks; otherwise the nodes file has to
+    /// set "tls"
     #[arg(long)]
     plain: bool,
     /// Log more to standard error: -v logs agents and boxes, -vv each message, -vvv raw bytes; `RUST_LOG`
@@ -105,13 +105,10 @@ pub(super) fn serve_also(
     }
 }
 
-/// Fails if traffic would leave this machine unencrypted without `--plain`, or if `--plain` is combined with
-/// TLS.
+/// Fails if traffic would leave this machine unencrypted without `--plain`. The box would refuse that too, but
+/// in the terms of a grid's configuration.
 fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<()> {
     let file = file.display();
-    if plain && nodes.nodes.iter().any(|node| node.tls.is_some()) {
-        bail!("--plain turns encryption off, but {file} sets \"tls\": remove one of them");
-    }
     if plain {
         return Ok(());
     }
@@ -132,11 +129,11 @@ fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<(
             node.host
         );
     }
-    if nodes.cluster_secret.is_some() && nodes.discovery_port.is_some() {
-        warn!(
-            "chat: {file} enables discovery, whose datagrams are not encrypted: \
-             an eavesdropper learns the secret that lets other clusters read messages; \
-             remove \"discoveryPort\" and \"ask\" to disable discovery"
+    if (nodes.secret.is_some() || nodes.cluster_secret.is_some()) && nodes.discovery_port.is_some() {
+        bail!(
+            "{file} enables discovery, whose datagrams are not encrypted: \
+             an eavesdropper learns the secrets that they contain; \
+             remove \"discoveryPort\" and \"ask\" to disable discovery, or pass --plain if the network is trusted"
         );
     }
     Ok(())

@@ -2,9 +2,9 @@
 
 use std::cell::OnceCell;
 use std::fmt::Write as _;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use clap::Args;
 use http::Request;
@@ -34,6 +34,9 @@ pub(super) struct DaemonArgs {
     /// [default: `$CONSUL_HTTP_TOKEN`]
     #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
     token: Option<String>,
+    /// Allow a daemon outside loopback, for trusted networks; the connection is not encrypted
+    #[arg(long)]
+    plain: bool,
 }
 
 /// A URL path with its query string, and the separator (`?` or `&`) to put before the next parameter.
@@ -107,6 +110,13 @@ impl DaemonArgs {
         // Resolve the address before starting the runtime below. Probing the default addresses starts an
         // async runtime of its own, and runtimes cannot be nested.
         let daemon = self.address();
+        // Even a port with TLS would receive the request, and its token, before rejecting it.
+        let is_outside = |at: SocketAddr| !at.ip().to_canonical().is_loopback() && !at.ip().is_unspecified();
+        ensure!(
+            self.plain || !daemon.to_socket_addrs().is_ok_and(|mut found| found.any(is_outside)),
+            "{daemon} is outside loopback, and the connection is not encrypted: run the command on the \
+             daemon's machine, or pass --plain if the network is trusted"
+        );
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         runtime.block_on(self.exchange(daemon, method, target, body, on_part))
     }

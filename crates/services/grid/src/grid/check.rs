@@ -44,7 +44,7 @@ pub(super) fn run(args: &CheckArgs, registry: &Registry) -> anyhow::Result<ExitC
             write(path, &draw(&configuration))?;
         }
     }
-    let tls = tls::check(&configuration, &args.file);
+    let tls = tls::check(&configuration, &args.file, registry);
     let notes = tls.notes.iter().map(|note| format!("note: {note}"));
     let errors = tls.errors.iter().map(|error| format!("problem: {error}"));
     show(&describe(&configuration).into_iter().chain(notes).chain(errors).collect::<Vec<_>>())?;

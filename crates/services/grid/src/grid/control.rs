@@ -1,11 +1,14 @@
 //! A client for the control port of a box (a server process that hosts agents). The port accepts
 //! administrative commands in a line-based text protocol.
 
+mod connection;
+
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use ovid_agent::SecretText;
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::health::{Problem, ProblemKind};
@@ -13,9 +16,12 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::printable;
 use ovid_server::cli::names::{is_local_host, resolve_host};
 use ovid_server::config::{Configuration, Reported};
+use ovid_server::reactor::Trust;
 use ovid_server::server::{AgentStatus, CONTROL_TOKEN_VARIABLE, DENIED};
 use serde::Deserialize;
 use thiserror::Error;
+
+pub use self::connection::Connection;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +43,9 @@ pub enum ControlError {
     /// The box accepted the connection, but then timed out or closed the connection.
     #[error("does not answer at {0}: {1}")]
     NoResponse(SocketAddr, io::Error),
+    /// The port must use TLS, but the handshake failed or the box's certificate cannot be verified.
+    #[error("cannot be reached with TLS at {0}: {1}")]
+    Tls(SocketAddr, String),
     /// The box responded with an error.
     #[error("refused: {0}")]
     Refused(String),
@@ -144,7 +153,7 @@ impl Status {
 pub struct Control {
     on: BoxAddress,
     address: SocketAddr,
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Connection>,
 }
 
 impl Control {
@@ -163,11 +172,11 @@ impl Control {
         let settings = configuration.settings_of(on);
         let address = settings.control_of(on).ok_or(ControlError::NoPort)?;
         let identify = |address| {
-            let mut control = Self::dial(on, address)?;
+            let mut control = Self::dial(configuration, on, address)?;
             // The token is sent only on demand. Earlier versions would log it as an unknown command.
             let status = match (control.status(), token()) {
                 (Err(ControlError::Refused(why)), Some(token)) if why.starts_with(DENIED) => {
-                    control = Self::dial(on, address)?;
+                    control = Self::dial(configuration, on, address)?;
                     control.ask(&format!("auth {}", token.expose()))?;
                     control.status()
                 }
@@ -188,7 +197,11 @@ impl Control {
         })
     }
 
-    fn dial(on: BoxAddress, address: SocketAddr) -> Result<Self, ControlError> {
+    fn dial(
+        configuration: &Configuration,
+        on: BoxAddress,
+        address: SocketAddr,
+    ) -> Result<Self, ControlError> {
         let open = |ip| {
             let stream = TcpStream::connect_timeout(&SocketAddr::new(ip, address.port()), CONNECT_TIMEOUT)?;
             stream.set_nodelay(true)?;
@@ -204,7 +217,11 @@ impl Control {
         let mut why = io::Error::other("the host name cannot be resolved now");
         for ip in resolve_host(address.ip()) {
             match open(ip) {
-                Ok(stream) => return Ok(Self { on, address, stream: BufReader::new(stream) }),
+                Ok(stream) => {
+                    let secured = secure(stream, configuration, on);
+                    let stream = secured.map_err(|error| ControlError::Tls(address, format!("{error:#}")))?;
+                    return Ok(Self { on, address, stream: BufReader::new(stream) });
+                }
                 Err(error) => why = error,
             }
         }
@@ -236,17 +253,16 @@ impl Control {
 
     /// Returns the underlying stream, including any buffered bytes, for a session that is not
     /// request-response.
-    pub fn into_stream(self) -> io::Result<BufReader<TcpStream>> {
-        self.stream.get_ref().set_read_timeout(None)?;
+    pub fn into_stream(self) -> io::Result<BufReader<Connection>> {
+        self.stream.get_ref().socket().set_read_timeout(None)?;
         // A box stops reading from a session while the session's earlier commands are pending.
-        self.stream.get_ref().set_write_timeout(None)?;
+        self.stream.get_ref().socket().set_write_timeout(None)?;
         Ok(self.stream)
     }
 
-    fn send(&self, line: &str) -> io::Result<()> {
+    fn send(&mut self, line: &str) -> io::Result<()> {
         // Write the line and its newline in one call, so that they are sent together.
-        let mut stream = self.stream.get_ref();
-        stream.write_all(format!("{line}\n").as_bytes())
+        self.stream.get_mut().write_all(format!("{line}\n").as_bytes())
     }
 
     fn line(&mut self) -> Result<String, ControlError> {
@@ -271,6 +287,20 @@ impl Control {
     fn silent(&self, error: io::Error) -> ControlError {
         ControlError::NoResponse(self.address, error)
     }
+}
+
+/// Starts TLS on a new connection to the box `on`, if its control port needs that.
+fn secure(socket: TcpStream, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<Connection> {
+    let settings = configuration.settings_of(on);
+    if !settings.encrypts_control_port() {
+        return Ok(Connection::plain(socket));
+    }
+    let tls = settings.tls.context(
+        "it is outside loopback, so give the box \"tls\", or on a trusted network the setting \"plain\": true",
+    )?;
+    let trust = Trust::of_box(&tls, &configuration.folder, on.ip(), socket.peer_addr()?.ip())?;
+    Connection::encrypted(socket, &trust)
+        .context("check that the box has been started with the same \"tls\" and \"plain\" as in this file")
 }
 
 /// The token of control ports, if this process has one.

@@ -35,7 +35,8 @@ pub(super) fn lines(path: &Path, findings: &[Finding]) -> Vec<String> {
 
 /// Reads and validates the configuration in `path`.
 pub(super) fn read(path: &Path, registry: &Registry) -> Result<Configuration, FileError> {
-    read_as(path, |text, format| config::read(text, format, registry))
+    let configuration = read_as(path, |text, format| config::read(text, format, registry))?;
+    Ok(Configuration { folder: path.parent().unwrap_or(Path::new("")).to_owned(), ..configuration })
 }
 
 /// Reads and validates the configuration of a running grid. Also accepts a nodes file, which lists the

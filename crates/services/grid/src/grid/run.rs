@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use log::{info, warn};
 use ovid_agent::grid::{BoxAddress, hosts};
 use ovid_agent::time::Time;
 use ovid_agent::{Registry, Secret, SecretText};
 use ovid_server::cli::names::resolve_own_address;
-use ovid_server::config::{AgentId, BoxSettings, Configuration, TlsSettings};
+use ovid_server::config::{AgentId, Configuration, TlsSettings};
 use ovid_server::reactor::{Credentials, ListenAddresses, Plaintext, Reactor};
 use ovid_server::server::{
     BoxSetup, CONTROL_TOKEN_VARIABLE, LinkSettings, ReplyFraming, Roster, Server, Settings,
@@ -100,12 +100,16 @@ pub fn run_box(
     configuration.settings.insert(args.on, own);
     let place = resolve_own_address(args.on.socket());
     let settings = settings(args, place, &configuration)?;
-    check_links(args.on, place.ip(), &configuration.settings_of(args.on))?;
-    let token = control_token(args.control.or(configuration.settings_of(args.on).control))?;
+    let mut own = configuration.settings_of(args.on);
+    own.control = args.control.or(own.control);
+    let errors = configuration.plaintext_errors(args.on, place.ip(), &own, registry);
+    ensure!(errors.is_empty(), "{}", errors.join("\n"));
+    let token = control_token(own.control)?;
     crate::backup::check_start(&data, &configuration, args.on)?;
 
     let mut reactor = Reactor::new(&ListenAddresses { links: place, masters: None })?;
-    if needs_local_links(&configuration.settings_of(args.on)) {
+    // Without TLS, nothing authenticates links but the kernel, which knows only local connections.
+    if !own.plain && !own.encrypts_links() {
         reactor.reserve_links_for_owner();
     }
     let control = open_control_port(&mut reactor, args, &configuration)?;
@@ -131,6 +135,7 @@ pub fn run_box(
     let (address, secret) = (args.on, Some(secret()?));
     let setup = BoxSetup { address, configuration, registry, seed, secret, unix_ms_at_start, experiment };
     let mut server = Server::of_box(settings, setup, reactor.now());
+    server.require_encryption();
     if let Some(token) = token {
         server.use_control_token(token);
     }
@@ -160,24 +165,6 @@ fn control_token(control: Option<SocketAddr>) -> anyhow::Result<Option<SecretTex
         }
         token => Ok(token),
     }
-}
-
-/// Whether nothing authenticates the box's links but the kernel, which knows only local connections.
-fn needs_local_links(own: &BoxSettings) -> bool {
-    !own.plain && !own.tls.as_ref().is_some_and(|tls| tls.links)
-}
-
-/// Fails if the box at `on`, which listens at `place`, would let anyone on the network read and forge its
-/// messages without its settings saying so.
-pub(super) fn check_links(on: BoxAddress, place: IpAddr, own: &BoxSettings) -> anyhow::Result<()> {
-    if needs_local_links(own) && !place.to_canonical().is_loopback() {
-        bail!(
-            "box {on} is outside loopback, and its links are not encrypted: give it \"tls\" with \"links\": \
-             true (`ovid cert` creates certificates), or on a trusted network the setting \"plain\": true, as in \
-             \"NAME\": {{\"type\": \"box\", \"box\": \"{on}\", \"attrs\": {{\"plain\": true}}}}"
-        );
-    }
-    Ok(())
 }
 
 /// Opens the control port and returns its address. If the default address is taken, falls back to a spare

@@ -381,6 +381,10 @@ impl NodeArgs {
     fn send(&self, line: &str) -> anyhow::Result<Answer> {
         let body = Bytes::copy_from_slice(line.as_bytes());
         let at = self.address();
+        // The node would refuse the command too, but only after it and the password have crossed the network.
+        if !at.ip().to_canonical().is_loopback() && !at.ip().is_unspecified() {
+            bail!("{at} is outside loopback: run the command on the node's machine, with a loopback address");
+        }
         let answer = match ask(at, COMMAND, body, REQUEST_TIMEOUT) {
             Ok(answer) => answer,
             Err(HttpError::NoConnection(error)) => {

@@ -67,6 +67,9 @@ pub(super) struct ServeArgs {
     /// 127.0.0.1:8080, or 127.0.0.1:7871 if that is in use]
     #[arg(long, value_name = "ADDRESS", help_heading = "This machine")]
     http: Option<Port>,
+    /// Allow --irc, --http and --control outside loopback, for trusted networks; they are not encrypted
+    #[arg(long, help_heading = "This machine")]
+    plain: bool,
     /// The port for clients of the original Herd, such as 127.0.0.2:8888
     #[arg(long, value_name = "ADDRESS", help_heading = "The original Herd")]
     control: Option<SocketAddr>,
@@ -220,8 +223,16 @@ fn listening(args: &ServeArgs, join: &[IpAddr]) -> anyhow::Result<SocketAddr> {
     Ok((ip, PORT_DEFAULT).into())
 }
 
-/// Fails if one of the ports that the node needs is in use.
+/// Fails if one of the ports that the node needs is in use, or would carry plaintext without `--plain`.
 fn check_ports(args: &ServeArgs, at: SocketAddr) -> anyhow::Result<()> {
+    // The box cannot check this. It has `plain` for the distributed hash table, which holds nothing private.
+    let mut clients = [args.irc.0, args.http.and_then(|http| http.0), args.control].into_iter().flatten();
+    if let Some(at) = clients.find(|at| !args.plain && !at.ip().to_canonical().is_loopback()) {
+        bail!(
+            "{at} is outside loopback, and messages and passwords are not encrypted there: keep it on \
+             loopback behind SSH or a proxy with TLS, or pass --plain if the network is trusted"
+        );
+    }
     let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
     TcpListener::bind(at).with_context(|| in_use(at, "--listen"))?;
     UdpSocket::bind(at).with_context(|| in_use(at, "--listen"))?;

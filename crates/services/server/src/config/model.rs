@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +89,7 @@ pub struct BoxSettings {
     pub seed: Option<u64>,
     /// The box's certificate and the authority that it trusts. If `None`, nothing is encrypted.
     pub tls: Option<TlsSettings>,
-    /// Explicitly allows unencrypted links and agent ports on addresses other than loopback.
+    /// Allows unencrypted links, ports and connections outside loopback.
     pub plain: bool,
     /// The port for the box's status page and metrics.
     pub http: Option<HttpPort>,
@@ -153,6 +154,8 @@ pub struct Configuration {
     pub agents: BTreeMap<AgentId, Entry>,
     /// The settings of those boxes for which the file has a settings entry.
     pub settings: BTreeMap<BoxAddress, BoxSettings>,
+    /// The folder of the file, to which the paths in [`TlsSettings`] are relative. Empty if there is no file.
+    pub folder: PathBuf,
 }
 
 impl Configuration {

@@ -254,8 +254,11 @@ impl Nodes {
         for (node, on) in boxes {
             let mut settings = match &node.tls {
                 Some(tls) => json!({"tls": TlsSettings { names: names.clone(), ..tls.clone() }.to_json()}),
-                None => json!({"plain": plain}),
+                None => json!({}),
             };
+            if plain {
+                settings["plain"] = json!(true);
+            }
             settings["name"] = json!(self.name_of(&node.id));
             let entry = json!({"type": BOX_TYPE, "box": on, "attrs": settings});
             entries.insert(format!("box-{}", node.id), entry);

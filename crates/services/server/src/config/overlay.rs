@@ -62,8 +62,9 @@ const NAMES: &str = "at, join, routes, name, advertise, tls, message_bytes_max, 
                      k_active, k_passive, shuffle_period_ms, keep_alive_ms, timeout_ms, optimise_period_ms";
 
 impl OverlayChoice {
-    /// The overlay that an agent's attributes select; `None` if there is none.
-    pub(crate) fn of(attrs: &Attrs) -> Result<Option<Self>, Mistake> {
+    /// The overlay that an agent's attributes select; `None` if there is none. `tls` is the default of that
+    /// field.
+    pub(crate) fn of(attrs: &Attrs, tls: bool) -> Result<Option<Self>, Mistake> {
         let Some(value) = attrs.0.get(OVERLAY_ATTR) else { return Ok(None) };
         let Value::Object(fields) = value else {
             let what =
@@ -72,7 +73,7 @@ impl OverlayChoice {
         };
         let missing = |name| invalid(name, "is required");
         let at: SocketAddr = field("at", fields.get("at").ok_or_else(|| missing("at"))?)?;
-        let (mut settings, mut routes) = (MemberSettings::new(at), BTreeMap::new());
+        let (mut settings, mut routes) = (MemberSettings { tls, ..MemberSettings::new(at) }, BTreeMap::new());
         for (name, value) in fields {
             let Options {
                 active_size,
@@ -145,7 +146,7 @@ mod tests {
 
     fn choice(json: &str) -> Result<Option<OverlayChoice>, String> {
         let attrs: Attrs = serde_json::from_str(json).expect("JSON");
-        OverlayChoice::of(&attrs).map_err(|mistake| mistake.to_string())
+        OverlayChoice::of(&attrs, false).map_err(|mistake| mistake.to_string())
     }
 
     #[test]
@@ -155,7 +156,7 @@ mod tests {
         assert_eq!(choice.routes, BTreeMap::from([("peers".to_owned(), Port(3))]));
         assert_eq!(choice.settings.contacts.len(), 1);
         assert_eq!(choice.settings.options.active_size, 4);
-        assert_eq!(OverlayChoice::of(&Attrs::default()), Ok(None));
+        assert_eq!(OverlayChoice::of(&Attrs::default(), false), Ok(None));
     }
 
     #[test]

@@ -13,8 +13,8 @@ use super::finding::{Finding, LineIndex};
 use super::overlay::OverlayPorts;
 use super::tree::{Member, Node, Value};
 use super::{
-    AgentId, BOX_TYPE, BoxSettings, Configuration, Entry, LOG_ATTR, LogChoice, OVERLAY_ATTR, OverlayChoice,
-    PART_ATTR, Part, RouteTargets, control, json, log, service, settings, toml,
+    AgentId, BOX_TYPE, BoxSettings, Configuration, Entry, LogChoice, OVERLAY_ATTR, OverlayChoice, Part,
+    RouteTargets, control, json, log, own_attrs, service, settings, toml,
 };
 
 /// The format of a configuration.
@@ -64,6 +64,7 @@ pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configura
     let services = service::expand(&mut reader.errors, registry, &mut root);
     reader.entries(&root, &services.invalid);
     reader.control_ports();
+    reader.overlay_ports(&root);
     let Reader { mut errors, mut configuration, .. } = reader;
     log::check_and_connect(&mut errors, &mut configuration, &root);
     super::backup::check(&mut errors, &configuration, &root);
@@ -91,7 +92,6 @@ struct Reader<'a> {
     boxes: BTreeMap<BoxAddress, (usize, Vec<String>)>,
     /// The positions of the HTTP settings of boxes.
     http: BTreeMap<BoxAddress, (usize, Vec<String>)>,
-    overlays: OverlayPorts,
 }
 
 impl<'a> Reader<'a> {
@@ -102,7 +102,6 @@ impl<'a> Reader<'a> {
             configuration: Configuration::default(),
             boxes: BTreeMap::new(),
             http: BTreeMap::new(),
-            overlays: OverlayPorts::default(),
         }
     }
 
@@ -182,11 +181,6 @@ impl<'a> Reader<'a> {
             LogChoice::None
         });
         self.check_attrs(member, kind, &attrs, &routes, keeper);
-        if let (Some(on), Ok(Some(overlay))) = (on, OverlayChoice::of(&attrs))
-            && let Err(mistake) = self.overlays.add(id, on, &overlay)
-        {
-            self.errors.report_in(member, &mistake, true);
-        }
         if let (Ok(id), Some(on)) = (id.parse(), on) {
             self.configuration.agents.insert(id, Entry { kind: kind.to_owned(), on, attrs, log, routes });
         }
@@ -364,15 +358,11 @@ impl<'a> Reader<'a> {
         routes: &BTreeMap<String, RouteTargets>,
         keeper: LogKeeper,
     ) {
-        let overlay = OverlayChoice::of(attrs).unwrap_or_else(|mistake| {
+        let overlay = OverlayChoice::of(attrs, false).unwrap_or_else(|mistake| {
             self.errors.report_in(member, &mistake, true);
             None
         });
-        let mut own = attrs.clone();
-        own.0.remove(LOG_ATTR);
-        own.0.remove(OVERLAY_ATTR);
-        own.0.remove(PART_ATTR);
-        own.0.remove(super::BACKUP_ATTR);
+        let own = own_attrs(attrs);
         let part = Part::of(attrs).unwrap_or_else(|mistake| {
             self.errors.report_in(member, &mistake, true);
             None
@@ -401,6 +391,22 @@ impl<'a> Reader<'a> {
                 }
             }
             None => {}
+        }
+    }
+
+    /// Reports overlays that cannot share their address. This needs the settings of the boxes, which may come
+    /// after the agents.
+    fn overlay_ports(&mut self, root: &Node) {
+        let mut ports = OverlayPorts::default();
+        for member in root.members().unwrap_or_default() {
+            let entry = member.name.parse().ok().and_then(|id| self.configuration.agents.get::<AgentId>(&id));
+            let Some(Entry { on, attrs, .. }) = entry else { continue };
+            let tls = self.configuration.settings.get(on).is_some_and(BoxSettings::encrypts_links);
+            if let Ok(Some(overlay)) = OverlayChoice::of(attrs, tls)
+                && let Err(mistake) = ports.add(&member.name, *on, &overlay)
+            {
+                self.errors.report_in(member, &mistake, true);
+            }
         }
     }
 

@@ -479,7 +479,7 @@ fn configurations() -> impl Strategy<Value = Configuration> {
         "boxes with conflicting addresses",
         |(agents, settings)| {
             let names: Vec<AgentId> = agents.keys().cloned().collect();
-            let mut configuration = Configuration { agents: BTreeMap::new(), settings };
+            let mut configuration = Configuration { settings, ..Configuration::default() };
             for (id, (on, number, any, routes)) in agents {
                 let attrs = Attrs(
                     [("number".to_owned(), number.into()), ("any".to_owned(), any)].into_iter().collect(),

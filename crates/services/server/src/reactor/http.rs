@@ -121,6 +121,7 @@ impl Reactor {
         settings: HttpSettings,
         server: &Server,
     ) -> anyhow::Result<SocketAddr> {
+        super::network::check_plaintext(at, settings.tls, server)?;
         let tls = match &self.credentials {
             _ if !settings.tls => None,
             Some(credentials) => Some(credentials.clone()),

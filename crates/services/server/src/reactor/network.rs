@@ -3,10 +3,12 @@
 use std::io;
 use std::net::SocketAddr;
 
+use log::warn;
 use mio::{Registry, Token};
-use ovid_agent::Carries;
+use ovid_agent::{Carries, log_throttle};
 
 use super::descriptors::Tier;
+use super::listener::Listener;
 use super::opportunistic::Negotiation;
 use super::ports::DATAGRAMS_PER_TURN;
 use super::socket::Socket;
@@ -26,7 +28,7 @@ impl Reactor {
                 } else if self.admits_client(listener, &stream, server)
                     && let Some(conn) = server.accepted_for_agent(listener, peer, now)
                 {
-                    let tls = self.ports.is_encrypted(listener).then(|| self.session_for_port());
+                    let tls = self.ports.is_encrypted(listener).then(|| self.session_for_port(listener));
                     self.add_socket(conn, tls, server, |session, token, registry| {
                         Socket::accepted(stream, session, token, registry)
                     });
@@ -73,10 +75,12 @@ impl Reactor {
         server: &mut Server,
     ) {
         let has_tls = self.credentials.is_some() || self.opportunistic.is_some();
-        let opened = if carries.stream().is_some_and(|stream| stream.tls) && !has_tls {
+        let encrypted = carries.stream().is_some_and(|stream| stream.tls);
+        let opened = if encrypted && !has_tls {
             Err(io::Error::other(NO_CREDENTIALS))
         } else {
-            self.ports.open(listener, at, carries, self.poll.registry())
+            check_plaintext(at, encrypted, server)
+                .and_then(|()| self.ports.open(listener, at, carries, self.poll.registry()))
         };
         match opened {
             Ok(at) => server.listening(listener, at, self.now()),
@@ -92,6 +96,12 @@ impl Reactor {
         encrypted: bool,
         server: &mut Server,
     ) {
+        if let Err(error) = check_plaintext(address, encrypted, server) {
+            if log_throttle::should_log(&mut self.tls_failures) {
+                warn!("reactor: cannot connect why=\"{error}\" so_far={}", self.tls_failures);
+            }
+            return server.failed(conn, &error.to_string(), self.now());
+        }
         let tls = encrypted.then(|| self.session_for_dial(conn, address, server));
         self.add_socket(conn, tls, server, |session, token, registry| {
             Socket::dial(address, session, token, registry)
@@ -141,24 +151,46 @@ impl Reactor {
         }
     }
 
-    /// Creates the TLS session for an incoming connection from another server. Returns `None` if links are
-    /// not encrypted, or if the connection is from a master.
-    pub(super) fn session_for_link(&self, kind: PortKind) -> io::Result<Option<Session>> {
-        let credentials = self
-            .credentials
-            .as_ref()
-            .filter(|credentials| kind == PortKind::Links && credentials.for_links());
-        credentials.map(Credentials::accept_link).transpose()
+    /// Creates the TLS session for an incoming connection from another server or from a master, if that port
+    /// is encrypted.
+    pub(super) fn session_for_server_port(
+        &self,
+        port: &Listener<PortKind>,
+        server: &Server,
+    ) -> io::Result<Option<Session>> {
+        let credentials = self.credentials.as_ref();
+        if port.kind() == PortKind::Links {
+            return credentials.filter(|own| own.for_links()).map(Credentials::accept_link).transpose();
+        }
+        if check_plaintext(port.address()?, false, server).is_ok() {
+            return Ok(None);
+        }
+        credentials.ok_or_else(|| io::Error::other(NO_CREDENTIALS))?.accept().map(Some)
     }
 
-    /// Creates the TLS session for a connection to an agent's encrypted port.
-    fn session_for_port(&self) -> io::Result<(Session, Negotiation)> {
+    /// Creates the TLS session for a connection to an agent's encrypted port. If links are encrypted, the
+    /// members of an overlay need a certificate too.
+    fn session_for_port(&self, listener: ListenerId) -> io::Result<(Session, Negotiation)> {
         match (&self.credentials, &self.opportunistic) {
+            (Some(credentials), _) if credentials.for_links() && self.ports.is_shared(listener) => {
+                Ok((credentials.accept_link()?, Negotiation::Settled))
+            }
             (Some(credentials), _) => Ok((credentials.accept()?, Negotiation::Settled)),
             (None, Some(own)) => Ok((own.tls.accept()?, Negotiation::Accepting)),
             (None, None) => Err(io::Error::other(NO_CREDENTIALS)),
         }
     }
+}
+
+/// Fails if a port at `at`, or a connection to it, would carry plaintext that the server's settings forbid.
+pub(super) fn check_plaintext(at: SocketAddr, encrypted: bool, server: &Server) -> io::Result<()> {
+    if encrypted || at.ip().to_canonical().is_loopback() || !server.refuses_plaintext() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "{at} is outside loopback, and is not encrypted: use TLS, or on a trusted network start the box with \
+         the setting \"plain\": true, or a chat server with --plain"
+    )))
 }
 
 /// The error if TLS is requested but the server has no certificate.

@@ -22,6 +22,8 @@ pub(super) struct Ports {
     connections: SortedMap<ListenerId, Listener<ListenerId>>,
     /// The ports whose connections use TLS.
     encrypted: SortedSet<ListenerId>,
+    /// The ports that several overlays can share. Their clients are other members.
+    shared: SortedSet<ListenerId>,
     datagrams: SortedMap<ListenerId, Datagrams>,
 }
 
@@ -45,6 +47,9 @@ impl Ports {
                 if tls {
                     self.encrypted.insert(listener);
                 }
+                if matches!(carries, Carries::Shared { .. }) {
+                    self.shared.insert(listener);
+                }
                 return Ok(at);
             }
             Carries::Datagrams => None,
@@ -60,12 +65,18 @@ impl Ports {
     pub(super) fn shut(&mut self, listener: ListenerId) {
         self.connections.remove(&listener);
         self.encrypted.remove(&listener);
+        self.shared.remove(&listener);
         self.datagrams.remove(&listener);
     }
 
     /// Whether connections to this port use TLS.
     pub(super) fn is_encrypted(&self, listener: ListenerId) -> bool {
         self.encrypted.contains(&listener)
+    }
+
+    /// Whether this is a port of overlays.
+    pub(super) fn is_shared(&self, listener: ListenerId) -> bool {
+        self.shared.contains(&listener)
     }
 
     /// Notes that a port is readable. Returns `false` if `listener` is not one of these ports.

@@ -200,7 +200,7 @@ impl Reactor {
                     server.accepted(kind, now)
                 };
                 let socket = self
-                    .session_for_link(kind)
+                    .session_for_server_port(&self.listeners[index], server)
                     .and_then(|tls| Socket::accepted(stream, tls, Token(conn.0), self.poll.registry()));
                 match socket {
                     Ok(socket) => {

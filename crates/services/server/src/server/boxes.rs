@@ -9,6 +9,7 @@ pub(super) mod backups;
 mod configuration;
 mod control;
 mod directory;
+mod encryption;
 mod factory;
 mod faults;
 mod halt;
@@ -57,7 +58,7 @@ use super::link::Piece;
 use super::master::{Batch, session};
 use super::outputs::{Action, ConnId};
 use super::settings::Settings;
-use crate::config::{AgentId, Configuration};
+use crate::config::{AgentId, BoxSettings, Configuration};
 
 /// Everything needed to create a box. The type parameter `R` lets the `ovid` crate pass its own wrapper
 /// around the registry of agent types.
@@ -100,6 +101,9 @@ pub(super) struct BoxRole {
     place: BoxAddress,
     /// The folder of the agents' logs. It does not change while the box runs.
     folder: String,
+    /// The settings with which the box has started. A reload does not change `tls` or `plain`.
+    at_start: BoxSettings,
+    requires_encryption: bool,
     registry: Registry,
     configuration: Configuration,
     digests: Digests,
@@ -161,6 +165,8 @@ impl BoxSetup {
             address,
             place,
             folder: configuration.settings_of(address).folder_of(address),
+            at_start: configuration.settings_of(address),
+            requires_encryption: false,
             registry,
             configuration: Configuration::default(),
             digests: Digests::default(),
@@ -199,11 +205,6 @@ impl BoxRole {
 
     pub(super) fn guard_of(&self, agent: &str, port: PortId) -> Option<Guard> {
         self.guards.get(agent)?.iter().find(|(guarded, _)| *guarded == port).map(|(_, guard)| *guard)
-    }
-
-    /// Whether this box's settings allow unencrypted connections to other machines.
-    fn allows_plain(&self) -> bool {
-        self.configuration.settings_of(self.address).plain
     }
 
     /// Drops an output that this box does not support, and logs why.

@@ -5,12 +5,13 @@
 //! box closes the connection once it has sent all responses.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpStream};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+
+use crate::grid::control::Connection;
 
 /// The end of an error message about a session that was cut short.
 pub(super) const MAY_TAKE_EFFECT: &str = "commands without a response may or may not take effect";
@@ -48,12 +49,12 @@ enum Stage {
 /// Copies `input` to the box and the box's lines to `output`, until the input has ended and the box has sent
 /// all responses. Returns the number of responses that report an error or an unknown outcome.
 pub(super) fn run_session(
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Connection>,
     input: impl Read + Send + 'static,
     output: &mut impl Write,
     waiting: Waiting,
 ) -> anyhow::Result<u64> {
-    let socket = stream.get_ref().try_clone().context("cannot use the connection")?;
+    let socket = stream.get_ref().clone();
     let events = start_threads(stream, input)?;
     let (mut stage, mut lines, mut failures) = (Stage::Sending, 0, 0);
     loop {
@@ -76,7 +77,7 @@ pub(super) fn run_session(
                 stage = Stage::Lingering(if waiting.relays_responses { sent } else { 0 });
             }
             Err(RecvTimeoutError::Timeout) if is_lingering => {
-                socket.shutdown(Shutdown::Write).context(MAY_TAKE_EFFECT)?;
+                socket.finish().context(MAY_TAKE_EFFECT)?;
                 stage = Stage::Closing;
             }
             Err(RecvTimeoutError::Timeout) => {
@@ -91,11 +92,11 @@ pub(super) fn run_session(
 }
 
 fn start_threads(
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Connection>,
     input: impl Read + Send + 'static,
 ) -> anyhow::Result<Receiver<SessionEvent>> {
     let (sender, events) = bounded(LINES_MAX);
-    let to_box = stream.get_ref().try_clone().context("cannot use the connection")?;
+    let to_box = stream.get_ref().clone();
     let input_sender = sender.clone();
     thread::Builder::new().name("input".to_owned()).spawn(move || {
         // A closed connection is reported by the thread that reads from the box.
@@ -109,7 +110,7 @@ fn start_threads(
 
 /// Copies bytes as they arrive, and terminates the last line if it has no newline. Returns the number of
 /// lines that are not blank, or `None` if the connection is closed.
-fn copy_input(input: impl Read, mut to: TcpStream) -> Option<io::Result<u64>> {
+fn copy_input(input: impl Read, mut to: Connection) -> Option<io::Result<u64>> {
     let mut input = BufReader::new(input);
     let (mut lines, mut is_blank) = (0, true);
     loop {
@@ -129,7 +130,7 @@ fn copy_input(input: impl Read, mut to: TcpStream) -> Option<io::Result<u64>> {
     }
 }
 
-fn read_lines(mut stream: BufReader<TcpStream>, sender: &Sender<SessionEvent>) {
+fn read_lines(mut stream: BufReader<Connection>, sender: &Sender<SessionEvent>) {
     loop {
         let mut line = Vec::new();
         let event = match stream.read_until(b'\n', &mut line) {
@@ -145,6 +146,8 @@ fn read_lines(mut stream: BufReader<TcpStream>, sender: &Sender<SessionEvent>) {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpStream;
+
     use super::*;
     use crate::grid::control::fake;
 
@@ -160,7 +163,7 @@ mod tests {
             _ => Some(format!("{line}\n")),
         });
         let (stream, mut shown) = (TcpStream::connect(agent).expect("connected"), Vec::new());
-        let ended = run_session(BufReader::new(stream), input, &mut shown, waiting);
+        let ended = run_session(BufReader::new(Connection::plain(stream)), input, &mut shown, waiting);
         (String::from_utf8(shown).expect("UTF-8"), ended.map_err(|error| format!("{error:#}")))
     }
 

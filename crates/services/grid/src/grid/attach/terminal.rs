@@ -2,7 +2,6 @@
 //! history persists between sessions.
 
 use std::io::{BufRead, BufReader, Write as _};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -15,6 +14,8 @@ use ovid_server::config::AgentId;
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor, ExternalPrinter};
+
+use crate::grid::control::Connection;
 
 /// The maximum number of lines in the history.
 const HISTORY_LINES_MAX: usize = 1000;
@@ -44,10 +45,10 @@ impl Terminal {
     /// Runs a session with `agent` until the user presses Ctrl-D or Ctrl-C, or the box closes the connection.
     pub(super) fn run_session(
         mut self,
-        stream: BufReader<TcpStream>,
+        stream: BufReader<Connection>,
         agent: &AgentId,
     ) -> anyhow::Result<ExitCode> {
-        let mut to_box = stream.get_ref().try_clone().context("cannot use the connection")?;
+        let mut to_box = stream.get_ref().clone();
         let closed = Arc::new(AtomicBool::new(false));
         let (is_closed, printer) = (Arc::clone(&closed), self.printer);
         thread::Builder::new()
@@ -73,7 +74,7 @@ impl Terminal {
 }
 
 fn show_lines(
-    mut stream: BufReader<TcpStream>,
+    mut stream: BufReader<Connection>,
     mut printer: Box<dyn ExternalPrinter + Send>,
     closed: &AtomicBool,
 ) {

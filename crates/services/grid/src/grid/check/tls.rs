@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use ovid_agent::Registry;
 use ovid_agent::grid::BoxAddress;
 use ovid_server::cli::names;
 use ovid_server::config::{Configuration, Entry};
 
-use crate::grid::run::{check_links, load_credentials};
+use crate::grid::run::load_credentials;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct TlsReport {
     pub(super) errors: Vec<String>,
     /// The boxes whose files could not be checked, because they are on other machines.
@@ -17,13 +18,10 @@ pub(super) struct TlsReport {
 }
 
 /// `file` is the configuration's path, to which the paths of certificates are relative.
-pub(super) fn check(configuration: &Configuration, file: &Path) -> TlsReport {
-    let mut report = TlsReport::default();
+pub(super) fn check(configuration: &Configuration, file: &Path, registry: &Registry) -> TlsReport {
+    let mut report = TlsReport { errors: plaintext_errors(configuration, registry), notes: Vec::new() };
     for (on, agents) in configuration.agents_by_box() {
         let own = configuration.settings_of(on);
-        // A name that this machine cannot resolve is not on its loopback interface.
-        let place = names::resolve_host(on.ip()).first().copied().unwrap_or(on.ip());
-        report.errors.extend(check_links(on, place, &own).err().map(|error| error.to_string()));
         let Some(tls) = own.tls else {
             report.errors.extend(agents.iter().find(|(_, entry)| needs_certificate(entry)).map(|(id, _)| {
                 format!(
@@ -41,6 +39,16 @@ pub(super) fn check(configuration: &Configuration, file: &Path) -> TlsReport {
         }
     }
     report
+}
+
+/// The unencrypted ports and connections outside loopback, of all boxes that lack the setting `plain`.
+fn plaintext_errors(configuration: &Configuration, registry: &Registry) -> Vec<String> {
+    let of_box = |on: BoxAddress| {
+        // A name that this machine cannot resolve is not on its loopback interface.
+        let place = names::resolve_host(on.ip()).first().copied().unwrap_or(on.ip());
+        configuration.plaintext_errors(on, place, &configuration.settings_of(on), registry)
+    };
+    configuration.boxes().into_iter().flat_map(of_box).collect()
 }
 
 fn needs_certificate(entry: &Entry) -> bool {

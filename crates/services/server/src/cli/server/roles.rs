@@ -38,6 +38,9 @@ pub(super) struct RoleArgs {
     #[arg(long, value_enum, default_value = "own", requires = "overlay")]
     #[arg(help_heading = "Overlay")]
     wire: Wire,
+    /// With --overlay: allow a --bind outside loopback, for trusted networks; the overlay is not encrypted
+    #[arg(long, requires = "overlay", help_heading = "Overlay")]
+    plain: bool,
     #[command(flatten)]
     options: OverlayOptions,
 }
@@ -157,6 +160,14 @@ fn overlay(
         bail!(
             "{address}: --wire gen_hypar supports only IPv4 addresses; see --bind, --advertise, \
              --peer and --join"
+        );
+    }
+    // Choosing `gen_hypar` is choosing plaintext, since that protocol has nothing else.
+    if options.dialect == Dialect::Own && !args.role.plain && !args.bind.to_canonical().is_loopback() {
+        bail!(
+            "--bind {} is outside loopback, and the overlay is not encrypted: pass --plain if the network is \
+             trusted, or run the overlay on boxes with TLS",
+            args.bind
         );
     }
     // An overlay server does not link to all other servers, and its membership protocol sends its own

@@ -67,6 +67,7 @@ impl Core<BoxRole> {
         let configuration = config::read(text, Format::Json, &self.role.registry).map_err(|findings| {
             findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ").replace('\n', " ")
         })?;
+        self.role.check_encryption(&configuration)?;
         let log_of =
             |id: &AgentId| self.agents.get(self.role.directory.find(id.as_str())?)?.agent.log_status();
         self.role.configuration.check_change(&configuration, log_of, |on| self.is_running(on, now))?;
@@ -100,7 +101,7 @@ impl Core<BoxRole> {
             connections_unreadable: self.connections.unreadable,
             handshakes_failed: self.connections.handshakes_failed,
             links_dropped: self.links.links_dropped(),
-            plain: role.allows_plain(),
+            plain: role.at_start.plain,
         }
     }
 }

@@ -14,24 +14,18 @@ use sha2::Sha256;
 
 use super::BoxRole;
 use super::logs::LogKind;
-use crate::config::{
-    AgentId, Entry, LOG_ATTR, LogChoice, OVERLAY_ATTR, OverlayChoice, PART_ATTR, SharedLog, file_name_of,
-};
+use crate::config::{AgentId, Entry, LogChoice, OverlayChoice, SharedLog, file_name_of, own_attrs};
 
 impl BoxRole {
     /// Creates an agent for this box.
     pub(super) fn make(&mut self, id: &AgentId, entry: &Entry) -> Option<Box<dyn ErasedAgent>> {
         let is_own = |name: &&String| !(entry.is_replicated() && **name == LOG_ROUTE);
         // This was validated when the configuration was parsed.
-        let overlay = OverlayChoice::of(&entry.attrs).ok().flatten();
+        let overlay = OverlayChoice::of(&entry.attrs, self.at_start.encrypts_links()).ok().flatten();
         let of_overlay = overlay.iter().flat_map(|choice| choice.routes.keys());
         let mut routes: Vec<String> = entry.routes.keys().filter(is_own).chain(of_overlay).cloned().collect();
         routes.sort_unstable();
-        let mut attrs = entry.attrs.clone();
-        attrs.0.remove(LOG_ATTR);
-        attrs.0.remove(OVERLAY_ATTR);
-        attrs.0.remove(PART_ATTR);
-        attrs.0.remove(crate::config::BACKUP_ATTR);
+        let mut attrs = own_attrs(&entry.attrs);
         let part = entry.part();
         attrs.0.values_mut().for_each(|value| self.substitute_address(value));
         let setup = Setup::new(id.as_str(), &attrs, &routes, self.seeds.number());

@@ -92,17 +92,6 @@ impl Core<BoxRole> {
         }
         for port in self.connections.ports.opened(listener, at) {
             let (agent, id) = (port.agent, port.id);
-            let plain = match port.carries {
-                Traffic::Connections(Stream { tls, .. }) | Traffic::Http { tls } => !tls,
-                Traffic::Datagrams => false,
-            };
-            if plain && !at.ip().is_loopback() && !self.role.allows_plain() {
-                warn!(
-                    "server: port without encryption, so others on the network can read its traffic agent={} at={at}: \
-                     let the agent use TLS, or set \"plain\": true for the box if that is intended",
-                    self.role.agent_name(agent)
-                );
-            }
             debug!("server: listening agent={} port={} at={at}", self.role.agent_name(agent), id.0);
             self.deliver_event(agent, NetworkEvent::Listening { port: id, at }, now);
         }

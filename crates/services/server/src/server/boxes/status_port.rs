@@ -137,19 +137,12 @@ impl Core<BoxRole> {
 
     /// Logs that the port is open, and warns if it is insecure.
     pub(super) fn status_port_opened(&self, at: SocketAddr) {
-        let Some(HttpPort { tls, access, .. }) = &self.role.status_port.wanted else { return };
-        if !at.ip().is_loopback() {
-            if !access.is_limited() {
-                warn!(
-                    "server: everyone who can reach the status page can read it at={at}: \
-                     add \"users\" to the setting \"http\" of the box"
-                );
-            } else if !tls && !self.role.allows_plain() {
-                warn!(
-                    "server: passwords for the status page are not encrypted at={at}: add \"tls\": true to the \
-                     setting \"http\" of the box, or set \"plain\": true if that is intended"
-                );
-            }
+        let Some(HttpPort { access, .. }) = &self.role.status_port.wanted else { return };
+        if !at.ip().is_loopback() && !access.is_limited() {
+            warn!(
+                "server: everyone who can reach the status page can read it at={at}: \
+                 add \"users\" to the setting \"http\" of the box"
+            );
         }
         info!("server: status page at={at}");
     }

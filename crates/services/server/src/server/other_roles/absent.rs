@@ -11,6 +11,10 @@ use ovid_agent::{Done, Guard};
 use super::{Caller, ConnId, ListenerId, LogId, PortKind, Server, WorkId};
 
 impl Server {
+    pub(crate) fn refuses_plaintext(&self) -> bool {
+        false
+    }
+
     pub(crate) fn is_box(&self) -> bool {
         false
     }

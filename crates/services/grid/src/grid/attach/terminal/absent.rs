@@ -1,11 +1,12 @@
 //! Replaces `terminal.rs` in a build without the feature `full`. That build treats a terminal as a pipe.
 
 use std::io::BufReader;
-use std::net::TcpStream;
 use std::process::ExitCode;
 
 use ovid_agent::text::{needs_feature, print_note};
 use ovid_server::config::AgentId;
+
+use crate::grid::control::Connection;
 
 pub(super) enum Terminal {}
 
@@ -15,7 +16,7 @@ impl Terminal {
         None
     }
 
-    pub(super) fn run_session(self, _: BufReader<TcpStream>, _: &AgentId) -> anyhow::Result<ExitCode> {
+    pub(super) fn run_session(self, _: BufReader<Connection>, _: &AgentId) -> anyhow::Result<ExitCode> {
         match self {}
     }
 }

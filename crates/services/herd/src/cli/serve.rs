@@ -24,6 +24,7 @@ use crate::groups::names::is_nick;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Other nodes")]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command")]
 pub(super) struct ServeArgs {
     /// Find other nodes on the local network by multicast
     #[arg(long)]

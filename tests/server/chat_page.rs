@@ -1,6 +1,7 @@
 //! Tests the chat's web page: conversations, invitations, blocking, restarts and accounts.
 
 mod history;
+mod sending;
 mod sessions;
 
 use serde_json::Value;
@@ -35,6 +36,31 @@ pub(super) fn press(browser: &mut Browser, selector: &str) {
 /// Waits until an element shows a text.
 pub(super) fn see(browser: &mut Browser, selector: &str, text: &str) {
     wait_until(&format!("{selector} shows {text:?}"), || browser.text(selector).contains(text));
+}
+
+pub(super) fn reload(page: &mut Browser) {
+    page.load_after(|page| drop(page.evaluate("location.reload()")));
+}
+
+/// The texts of the messages on the page.
+fn shown(page: &mut Browser) -> Value {
+    page.evaluate("[...document.querySelectorAll('#messages .text')].map((row) => row.textContent)")
+}
+
+/// Waits until no message is pending, and checks that the page then shows exactly these.
+pub(super) fn see_sent(page: &mut Browser, texts: &[&str]) {
+    let is_settled = "document.querySelector('#messages .text') && !document.querySelector('.pending')";
+    wait_until("all messages are sent", || page.evaluate(is_settled) == true);
+    assert_eq!(shown(page), Value::from(texts));
+}
+
+/// From now on the server gets the page's requests, but neither responses nor events reach the page, until it
+/// is reloaded. `fetch = direct` brings the responses back.
+pub(super) fn lose_responses(page: &mut Browser) {
+    page.evaluate(
+        "window.direct = fetch; fetch = (...all) => direct(...all).then(() => Promise.reject(new Error()));
+        MessageEvent.prototype.__defineGetter__('data', () => 'null')",
+    );
 }
 
 /// The configuration of a chat with one server, whose page keeps its address over a restart.
@@ -106,10 +132,44 @@ fn two_users_talk_in_two_browsers_through_two_servers() {
     assert_eq!(bob.evaluate("document.querySelectorAll('#messages .text').length"), 1);
     assert_eq!(bob.evaluate("'broken' in window"), false);
     press(&mut ann, "#members button:not([hidden])");
+    see(&mut ann, "#remark", "Remove bob from #tea?");
+    press(&mut ann, "#remark [aria-label=Close]");
+    submit(&mut ann, "#text", "that was a slip");
+    press(&mut bob, "#conversations a[href$=tea]");
+    see(&mut bob, "#messages", "that was a slip");
+    remove_bob(&mut ann);
     see(&mut bob, "#remark", "You are no longer a member of #tea");
     for browser in [&mut ann, &mut bob] {
         assert_eq!(browser.problems(), Vec::<Value>::new());
     }
+    remove_bob_while_he_is_offline(&mut ann, &mut bob);
+}
+
+fn remove_bob(ann: &mut Browser) {
+    press(ann, "#members button[title='Remove bob']");
+    press(ann, "#remark button");
+    see(ann, "#people-title", "1 member");
+}
+
+fn remove_bob_while_he_is_offline(ann: &mut Browser, bob: &mut Browser) {
+    let home = bob.evaluate("location.origin");
+    let home = home.as_str().expect("text");
+    for fragment in ["#%23tea", ""] {
+        wait_until("bob's page drops the group", || !bob.text("#conversations").contains("#tea"));
+        submit(ann, "#invite-name", "bob");
+        see(bob, "#conversations", "#tea");
+        bob.open_address("about:blank");
+        remove_bob(ann);
+        bob.open_address(&format!("{home}/{fragment}"));
+        see(bob, "#remark", "You are no longer a member of #tea");
+        see(bob, "#empty", "Choose a conversation");
+        assert!(!bob.text("#conversations").contains("#tea"));
+    }
+    reload(bob);
+    see(bob, "#conversations", "Ann.Lee");
+    assert_eq!(bob.text("#remark"), "", "the notice is shown once");
+    bob.evaluate("location.hash = '%23tea'");
+    see(bob, "#remark", "You are not a member of #tea");
 }
 
 #[test]
@@ -205,6 +265,12 @@ fn a_user_changes_a_reset_password_and_keeps_the_conversation_with_a_deleted_use
     log_in(&mut ann, reset.trim());
     press(&mut ann, "#to-password");
     ann.evaluate(&format!("document.querySelector('#old-password').value = {:?}", reset.trim()));
+    ann.evaluate("document.querySelector('#new-password').value = 'only mien'");
+    submit(&mut ann, "#repeated-password", "only mine");
+    see(&mut ann, "#remark", "The two new passwords differ");
+    press(&mut ann, "#change-password .reveal");
+    assert_eq!(ann.evaluate("document.querySelector('#new-password').type"), "text");
+    ann.evaluate("document.querySelector('#new-password').value = ''");
     ann.load_after(|ann| submit(ann, "#new-password", "only mine"));
     see(&mut ann, "#enter", "Your password is changed");
     log_in(&mut ann, "only mine");

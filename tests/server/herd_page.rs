@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use tempfile::TempDir;
 
-use crate::server::chat_page::{press, see, submit};
+use crate::server::chat_page::{lose_responses, press, see, see_sent, submit};
 use crate::support::browser::browser;
 use crate::support::{Process, Run, connect, free_ports, localhost, ovid, temp_dir, wait_until};
 
@@ -46,7 +46,7 @@ impl Friends {
 fn a_newcomer_founds_a_private_group_invites_a_friend_and_sees_the_delivery() {
     let Some(mut page) = browser() else { return };
     let friends = Friends::new();
-    let _ann = friends.start(0, "ann");
+    let ann = friends.start(0, "ann");
     page.open_address(&friends.page(0));
     see(&mut page, "#guide", "ovid herd --join");
     see(&mut page, "#node", "not connected");
@@ -78,6 +78,18 @@ fn a_newcomer_founds_a_private_group_invites_a_friend_and_sees_the_delivery() {
     let _bob = friends.start(1, "bob");
     see(&mut page, "#messages li:last-child .delivery", "Delivered");
     assert_eq!(page.problems(), Vec::<serde_json::Value>::new());
+
+    // A restarted node does not know the message's id, so the page must not send it again.
+    lose_responses(&mut page);
+    submit(&mut page, "#text", "three");
+    see(&mut page, ".unconfirmed", "no connection");
+    submit(&mut page, "#text", "four");
+    drop(ann);
+    see(&mut page, "#remark", "The chat is unreachable");
+    page.evaluate("fetch = direct");
+    let mut restarted = None;
+    page.load_after(|_| restarted = Some(friends.start(0, "ann")));
+    see_sent(&mut page, &["one", "two", "three", "four"]);
 }
 
 #[test]
@@ -97,6 +109,7 @@ fn a_founder_removes_a_member_while_disconnected_readmits_her_and_leaves() {
     drop(eve);
     see(&mut page, "#node", "not connected");
     press(&mut page, "#members button[title='Remove eve']");
+    press(&mut page, "#remark button");
     see(&mut page, "#remark", "the other members do not know of this yet");
     wait_until("eve and the closed invitation are gone", || {
         !page.text("#members").contains("eve")

@@ -1,19 +1,15 @@
-//! Tests that the page shows, finds and exports all messages, and stores each only once.
+//! Tests that the page shows, finds and exports all messages.
 
 use std::fs;
 
 use serde_json::Value;
 
-use super::{ATTRS, one_server, press, register, see, submit};
+use super::{ATTRS, press, register, reload, see, shown};
 use crate::server::boxes::Boxes;
 use crate::server::chat::client::{Client, texts};
 use crate::server::replicated::{MEMBERS, configuration_with, start};
 use crate::support::browser::{Browser, browser};
 use crate::support::wait_until;
-
-fn shown(page: &mut Browser) -> Value {
-    page.evaluate("[...document.querySelectorAll('#messages .text')].map((row) => row.textContent)")
-}
 
 /// Presses a button that loads more messages, until the page hides it.
 fn load_all(page: &mut Browser, button: &str) -> Value {
@@ -32,7 +28,8 @@ fn all_messages_can_be_scrolled_to_found_and_exported_after_a_snapshot() {
     start(&mut boxes, &MEMBERS);
     register(&boxes, 0, &mut page, "bob");
     let at = boxes.attach(0, "s0").ask("clients");
-    Client::log_in(at.strip_prefix("ok ").expect("an address"), "ann", &[]).post_many("bob", 1..=150);
+    let mut ann = Client::log_in(at.strip_prefix("ok ").expect("an address"), "ann", &[]);
+    ann.post_many("bob", 1..=150);
     see(&mut page, "#conversations", "150");
     wait_until("the pages are on disk", || {
         let status = boxes.control_session(0).status();
@@ -42,7 +39,7 @@ fn all_messages_can_be_scrolled_to_found_and_exported_after_a_snapshot() {
             .iter()
             .any(|it| it["counters"]["pages_unwritten_bytes"] == 0)
     });
-    page.load_after(|page| drop(page.evaluate("location.reload()")));
+    reload(&mut page);
     press(&mut page, "#conversations a");
     assert_eq!(load_all(&mut page, "#earlier"), Value::from(texts(1..=150)));
 
@@ -56,27 +53,60 @@ fn all_messages_can_be_scrolled_to_found_and_exported_after_a_snapshot() {
     let import = "chat import bob.jsonl --nodes grid.json --dry-run --rename bob=rob";
     boxes.ovid(import).fails(2, &["pass --user NAME"]);
     assert!(boxes.ovid(&format!("{import} --user bob")).ok().contains("conversations: 1, messages: 150"));
+
+    read_on_from_search_results(&mut page, &mut ann);
+    repeat_and_mistype_searches(&mut page, &mut ann);
 }
 
-#[test]
-fn a_message_whose_response_is_lost_in_a_crash_appears_once_after_it_is_sent_again() {
-    let Some(mut page) = browser() else { return };
-    let mut boxes = one_server();
-    boxes.start(0, &[]);
-    register(&boxes, 0, &mut page, "ann");
-    submit(&mut page, "#open-name", "ann");
-    see(&mut page, "#name", "ann");
-    // The server stores the message, but neither its response nor its event reaches the page.
-    let lose = "const real = fetch; fetch = (...all) => real(...all).then(() => Promise.reject(new Error()))";
-    page.evaluate(&format!("{lose}; MessageEvent.prototype.__defineGetter__('data', () => 'null')"));
-    submit(&mut page, "#text", "only once");
-    see(&mut page, "#messages", "Send again");
-    page.evaluate("fetch = real");
-    boxes.kill(0);
-    see(&mut page, "#remark", "The chat is unreachable");
-    page.load_after(|_| boxes.start(0, &[]));
-    wait_until("the stored and the unsent copy are shown", || shown(&mut page)[1].is_string());
-    press(&mut page, ".failed button");
-    wait_until("it is sent", || page.evaluate("document.querySelector('.pending') === null") == true);
-    assert_eq!(shown(&mut page), Value::from(["only once"]));
+fn search(page: &mut Browser, words: &str) {
+    page.evaluate("document.querySelector('#search').select()");
+    page.write(words);
+    page.press("Enter");
+}
+
+fn open_result(page: &mut Browser, text: &str) {
+    search(page, text);
+    see(page, "#name", text);
+    press(page, "#messages li:last-child .place");
+    see(page, ".found", text);
+}
+
+fn read_on_from_search_results(page: &mut Browser, ann: &mut Client) {
+    // All messages after this result are loaded, but the end is out of view.
+    open_result(page, "message 128");
+    assert_eq!(page.text("#later"), "");
+    page.evaluate("document.querySelector('#scroll').scrollTop = 0");
+    ann.post_all("bob", [151]);
+    see(page, "#messages", "message 151");
+    see(page, "#conversations .count", "1");
+    page.evaluate("document.querySelector('#scroll').scrollTop = 1e6");
+    wait_until("the message is read", || page.text("#conversations .count").is_empty());
+
+    open_result(page, "message 20");
+    assert_eq!(page.text("#earlier"), "");
+    ann.post_all("bob", [152]);
+    see(page, "#newest", "1 unread");
+    see(page, "#conversations .count", "1");
+    assert_eq!(load_all(page, "#later"), Value::from(texts(1..=152)));
+    press(page, "#newest");
+    ann.post_all("bob", [153]);
+    see(page, "#messages", "message 153");
+    assert_eq!(page.text("#newest") + &page.text("#conversations .count"), "");
+}
+
+fn repeat_and_mistype_searches(page: &mut Browser, ann: &mut Client) {
+    search(page, "154");
+    see(page, "#empty", "No message has all these words");
+    ann.post_all("bob", [154]);
+    page.press("Enter");
+    see(page, "#messages", "message 154");
+
+    search(page, "a b c d e f g h i j k");
+    see(page, "#empty", "a search must have 1 to 10 words, but this one has 11");
+
+    page.evaluate("location.hash = '100%'");
+    reload(page);
+    see(page, "#name", "100%");
+    see(page, "#conversations", "ann");
+    assert_eq!(page.text("#remark"), "");
 }

@@ -11,7 +11,7 @@ use crate::support::browser::{Browser, browser};
 use crate::support::{free_ports, localhost, wait_until};
 
 #[test]
-fn a_double_click_logs_in_once_and_a_name_of_dots_is_refused() {
+fn a_double_click_logs_in_once_and_invalid_names_are_refused() {
     let Some(mut page) = browser() else { return };
     let mut boxes = one_server();
     boxes.start(0, &[]);
@@ -28,6 +28,9 @@ fn a_double_click_logs_in_once_and_a_name_of_dots_is_refused() {
     );
     submit(&mut page, "#password", "open sesame");
     see(&mut page, "#enter-error", "a name cannot be . or ..");
+    page.evaluate("document.querySelector('#nick').value = 'carol@example.com'");
+    press(&mut page, "#enter .main");
+    see(&mut page, "#enter-error", "a name must have 1 to 64 letters");
 
     page.evaluate("document.querySelector('#nick').value = 'bob'");
     let count = "window.logins = 0; const real = fetch;

@@ -17,6 +17,10 @@ pub struct ExportPart {
 /// The numeric with which [`Service::post`](crate::Service::post) reports a known idempotency key.
 pub const POSTED_BEFORE: u16 = 304;
 
+/// The code of an [`Event::Fail`](crate::Event::Fail) for a request that may still take effect. A web client
+/// gets status 504.
+pub const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
+
 /// Who can create an account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]

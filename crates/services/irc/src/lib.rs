@@ -51,7 +51,7 @@ use ovid_agent::{Conn, DRAINED_BYTES};
 pub use self::caps::Cap;
 use self::client::Client;
 pub(crate) use self::commands::is_channel;
-pub use self::extensions::{Delivery, ExportPart, Overview, POSTED_BEFORE, Registration};
+pub use self::extensions::{Delivery, ExportPart, OUTCOME_UNKNOWN, Overview, POSTED_BEFORE, Registration};
 pub use self::page::PAGE_BYTES_MAX;
 use self::queries::Counts;
 pub use self::registration::is_nick;

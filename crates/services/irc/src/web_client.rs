@@ -493,6 +493,8 @@ fn send(session: &Session, event: Option<Bytes>, output: &mut Vec<NetworkRequest
 /// The browser client's scripts, in execution order.
 const PAGE_SCRIPTS: &[&str] = &[
     include_str!("web_client/page/data.js"),
+    include_str!("web_client/page/outbox.js"),
+    include_str!("web_client/page/navigation.js"),
     include_str!("web_client/page/messages.js"),
     include_str!("web_client/page/overview.js"),
     include_str!("web_client/page/login.js"),

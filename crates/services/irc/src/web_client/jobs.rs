@@ -12,7 +12,7 @@ use super::session;
 use super::tokens::Cookie;
 use super::views::{ChannelView, ConversationView, MemberView, MessageView, PersonView};
 use crate::page::Page;
-use crate::{Event, POSTED_BEFORE, Request, Service};
+use crate::{Event, OUTCOME_UNKNOWN, POSTED_BEFORE, Request, Service};
 
 #[derive(Debug)]
 pub(super) struct Job {
@@ -275,6 +275,7 @@ pub(super) fn error(event: &Event) -> Option<HttpResponse> {
                 "ACCOUNT_EXISTS" => 409,
                 "REDACT_FORBIDDEN" | "REGISTRATION_REFUSED" => 403,
                 "TEMPORARILY_UNAVAILABLE" | "MESSAGE_ERROR" => 503,
+                OUTCOME_UNKNOWN => 504,
                 _ => 400,
             };
             (status, text)

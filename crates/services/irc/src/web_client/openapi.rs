@@ -178,7 +178,8 @@ fn channel_messages() {}
 
 /// Post a message to a channel.
 #[utoipa::path(post, path = "/v1/channels/{channel}/messages", params(("channel" = String, Path)), request_body = NewMessage, responses(
-    (status = 201, body = MessageView), (status = 200, description = "A message with this id was already posted", body = MessageView)
+    (status = 201, body = MessageView), (status = 200, description = "A message with this id was already posted", body = MessageView),
+    (status = 504, description = "The message may still be posted. Send it again with the same id", body = ErrorView)
 ))]
 fn channel_post() {}
 
@@ -199,7 +200,8 @@ fn messages() {}
 /// Send a direct message to a user.
 #[utoipa::path(post, path = "/v1/people/{nick}/messages", params(("nick" = String, Path)), request_body = NewMessage, responses(
     (status = 201, body = MessageView), (status = 200, description = "A message with this id was already posted", body = MessageView),
-    (status = 204, description = "The message was a command for the service, which replies with events")
+    (status = 204, description = "The message was a command for the service, which replies with events"),
+    (status = 504, description = "The message may still be posted. Send it again with the same id", body = ErrorView)
 ))]
 fn post() {}
 

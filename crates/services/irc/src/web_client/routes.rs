@@ -352,8 +352,12 @@ fn post(to: String, request: &HttpRequest, service: &dyn Service) -> Result<Plan
 fn search(request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
     let text = request.param("q").unwrap_or_default().to_lowercase();
     let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
+    if request.param("q").is_none() {
+        return Err(HttpResponse::error(400, "expected the search words in the parameter q"));
+    }
     if !(1..=SEARCH_WORDS_MAX).contains(&words.len()) {
-        let why = format!("expected 1 to {SEARCH_WORDS_MAX} search words in the parameter q");
+        let why =
+            format!("a search must have 1 to {SEARCH_WORDS_MAX} words, but this one has {}", words.len());
         return Err(HttpResponse::error(400, why));
     }
     let [only, cursor] = ["in", "cursor"].map(|name| request.param(name).filter(|value| !value.is_empty()));

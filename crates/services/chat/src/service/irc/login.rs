@@ -39,7 +39,7 @@ impl Chat<'_, '_> {
             events.reply(Event::Fail { command: "REGISTER", code: "ALREADY_AUTHENTICATED", about, text });
             return Progress::Done;
         }
-        let (name, code) = (Names::of(client).new_name(nick), code.map(Bytes::from));
+        let (name, code) = (Names::of(client).name_to_register(nick), code.map(Bytes::from));
         self.log_in(client, name, password, code, user::Action::Register, Pending::Register);
         Progress::Later
     }
@@ -92,7 +92,7 @@ impl Chat<'_, '_> {
             return Progress::Done;
         };
         if let Some((code, new)) = new_account(&password.0) {
-            let name = Names::of(client).new_name(&entry.nick);
+            let name = Names::of(client).name_to_register(&entry.nick);
             let password = Secret(new);
             let then = Pending::EnterNew { name: name.clone(), password: password.clone() };
             self.log_in(client, name, &password, code, user::Action::Register, then);

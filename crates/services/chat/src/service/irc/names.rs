@@ -87,8 +87,14 @@ impl Names {
         }
     }
 
-    /// The user name for a nickname that is being registered or is unknown here. An IRC nickname is
-    /// lowercased first, because IRC is case-insensitive.
+    /// The user name to register for a nickname. A cluster tag stays in it, so that the chat refuses the name
+    /// instead of registering only a part.
+    pub(super) fn name_to_register(self, nick: &str) -> String {
+        if self.split(nick).1.is_some() { nick.to_owned() } else { self.new_name(nick) }
+    }
+
+    /// The user name for a nickname that is unknown here, without its cluster. An IRC nickname is lowercased
+    /// first, because IRC is case-insensitive.
     pub(super) fn new_name(self, nick: &str) -> String {
         if self == Self::Irc { self.name_of(&nick.to_ascii_lowercase()) } else { self.name_of(nick) }
     }

@@ -245,7 +245,7 @@ impl Chat<'_, '_> {
             ..Message::default()
         };
         let (message, retry) = self.deduplicated(client, message, id);
-        let say = Pending::Say { to: shown.into(), is_channel, kind, text, retry };
+        let say = Pending::Say { to: shown.into(), is_channel, kind, text, retry, since: self.turn.now };
         self.ask(client, message_route(message), say)
     }
 

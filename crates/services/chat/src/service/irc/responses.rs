@@ -5,9 +5,12 @@
 use std::sync::Arc;
 
 use ovid_agent::{Conn, Secret};
-use ovid_irc::{Event, Events, Kind, POSTED_BEFORE, Person, Said, Stamp, Tags, WEB_CLIENTS_FROM};
+use ovid_irc::{
+    Event, Events, Kind, OUTCOME_UNKNOWN, POSTED_BEFORE, Person, Said, Stamp, Tags, WEB_CLIENTS_FROM,
+};
 
-use super::super::{ConversationId, DOT_SEGMENT, Place};
+use super::super::front::REQUEST_TIMEOUT;
+use super::super::{ConversationId, DOT_SEGMENT, Place, Refused};
 use super::Chat;
 use super::login::LOGIN_ENDED;
 use super::names::Names;
@@ -45,10 +48,17 @@ impl Chat<'_, '_> {
     /// Handles the response to a pending request. Returns `false` if a follow-up request was needed, or if
     /// the greeting continues in a later turn.
     fn answered(&mut self, client: Conn, mut pending: Pending, route: Route, events: &mut Events) -> bool {
-        let error = match &route.payload {
+        let mut error = match &route.payload {
             Some(route::Payload::Response(response)) => error(response),
             _ => None,
         };
+        if let (Pending::Say { retry: Some(retry), .. }, Some((code, _))) = (&mut pending, &mut error) {
+            retry.is_in_doubt |= *code == ErrorCode::Unknown;
+            // "Busy" speaks only of the last attempt, while an earlier one may still take effect.
+            if retry.is_in_doubt && *code == ErrorCode::Busy {
+                *code = ErrorCode::Unknown;
+            }
+        }
         if let Some(message) =
             self.retransmission(client, &mut pending, error.as_ref().map(|(code, _)| *code), &route)
         {
@@ -82,10 +92,13 @@ impl Chat<'_, '_> {
         error: Option<ErrorCode>,
         route: &Route,
     ) -> Option<Message> {
-        let Pending::Say { retry: Some(retry), .. } = pending else { return None };
+        let Pending::Say { retry: Some(retry), since, .. } = pending else { return None };
         let numbers = self.sessions.get_mut(&client)?.numbers.as_mut()?;
         let expected = route.posted.as_ref().and_then(|posted| posted.expected);
-        numbers.answered(retry, error, expected)
+        // A client with an idempotency key can retry by itself. It is told early that the outcome is unknown,
+        // because its session's other requests wait behind this one.
+        let is_early = self.turn.now < *since + REQUEST_TIMEOUT;
+        numbers.answered(retry, error, expected).filter(|message| message.number.is_some() || is_early)
     }
 
     fn succeeded(&mut self, client: Conn, pending: Pending, route: &Route, events: &mut Events) {
@@ -101,7 +114,7 @@ impl Chat<'_, '_> {
                 self.logged_in(client, route, events);
                 self.greet(client, events);
             }
-            Pending::Say { to, is_channel, kind, text, retry } => {
+            Pending::Say { to, is_channel, kind, text, retry, .. } => {
                 // The response to a retransmission may repeat the client's first attempt.
                 let is_first_try = retry.is_some_and(|retry| retry.tries == 1);
                 if is_first_try
@@ -363,15 +376,26 @@ impl Chat<'_, '_> {
     }
 }
 
-/// Reports a rejected request to the client.
+/// Reports a request that was rejected, or whose outcome is unknown, to the client.
 fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), events: &mut Events) {
     match pending {
+        Pending::Say { .. }
+        | Pending::Create { .. }
+        | Pending::Change { .. }
+        | Pending::ChangePassword
+        | Pending::Register
+            if code == ErrorCode::Unknown && client >= WEB_CLIENTS_FROM =>
+        {
+            events.reply(Event::Fail { command: "*", code: OUTCOME_UNKNOWN, about: Vec::new(), text: why });
+        }
         Pending::LogIn => events.reply(Event::NotLoggedIn(why)),
         Pending::Register => {
             let code = match code {
                 ErrorCode::NameTaken => "ACCOUNT_EXISTS",
                 ErrorCode::Forbidden => "REGISTRATION_REFUSED",
-                ErrorCode::Invalid if why == DOT_SEGMENT => "BAD_ACCOUNT_NAME",
+                ErrorCode::Invalid if why == DOT_SEGMENT || why == Refused::BadName.to_string() => {
+                    "BAD_ACCOUNT_NAME"
+                }
                 ErrorCode::Invalid => "UNACCEPTABLE_PASSWORD",
                 _ => "TEMPORARILY_UNAVAILABLE",
             };
@@ -395,9 +419,8 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         }
         Pending::Say { to, is_channel, .. } => {
             let number = match code {
-                // Web clients get the numeric reply 437, which makes the web page tell the user that the
-                // message can be sent again.
-                ErrorCode::Unknown | ErrorCode::Busy if client >= WEB_CLIENTS_FROM => 437,
+                // The numeric reply 437 becomes status 503, after which the message can be sent again.
+                ErrorCode::Busy if client >= WEB_CLIENTS_FROM => 437,
                 ErrorCode::NotFound if !is_channel => 401,
                 ErrorCode::TooLong => 417,
                 _ => 404,

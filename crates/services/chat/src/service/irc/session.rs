@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ovid_agent::Secret;
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::time::Time;
 use ovid_irc::{Event, Kind};
 
 use super::super::{ConversationId, Place, ReadRequest, Sequence, State, UserId};
@@ -78,6 +79,7 @@ pub(super) enum Pending {
         text: String,
         /// The message, if it has a number or an idempotency key and can therefore be retransmitted.
         retry: Option<Box<Retry>>,
+        since: Time,
     },
     /// A new group, which the client joins.
     Create {
@@ -112,11 +114,13 @@ pub(super) struct Retry {
     message: Message,
     /// The number of responses so far.
     pub(super) tries: u32,
+    /// Whether the outcome of an attempt is unknown.
+    pub(super) is_in_doubt: bool,
 }
 
 impl Retry {
     pub(super) fn of(message: &Message) -> Box<Self> {
-        Box::new(Self { message: message.clone(), tries: 0 })
+        Box::new(Self { message: message.clone(), tries: 0, is_in_doubt: false })
     }
 }
 

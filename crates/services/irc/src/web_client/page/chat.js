@@ -1,56 +1,9 @@
-// The chat page. The URL fragment selects the view: `#%23tea` is a channel, `#ann` a direct conversation and
-// `#?words` a search. A suffix `@id` scrolls to that message.
+// The chat page: renders its panes, and handles the user's actions and the server's events.
 
-const addressOf = (name, id = "") => `#${encodeURIComponent(name)}${id && `@${encodeURIComponent(id)}`}`;
 const UNREACHABLE = "The chat is unreachable. Until it is back, you cannot send or receive messages.";
 const isWide = matchMedia("(min-width: 1001px)");
 
-// Navigation
-
-async function followAddress() {
-  const address = location.hash.slice(1);
-  const scrollsTo = address.split("@")[1];
-  keepDraft();
-  chat.search = null;
-  byId("chat").classList.toggle("reading", Boolean(address));
-  if (address.startsWith("?")) {
-    chat.open = null;
-    chat.search = { words: decodeURIComponent(address.slice(1)), messages: null };
-    byId("search").value = chat.search.words;
-    show();
-    return toMoreMatches();
-  }
-  byId("search").value = "";
-  const name = decodeURIComponent(address.split("@")[0]);
-  chat.open = name ? conversationOf(name) : null;
-  chat.members = [];
-  byId("invitation").hidden = true;
-  const { open } = chat;
-  byId("text").value = open?.draft ?? "";
-  show();
-  if (!open) return;
-  if (scrollsTo || !open.messages || open.hasNewer) await attempt(() => loadMessages(open, scrollsTo && decodeURIComponent(scrollsTo)));
-  if (open !== chat.open) return;
-  loadWho();
-  show();
-  scrollTo(scrollsTo && decodeURIComponent(scrollsTo));
-  if (matchMedia("(pointer: fine)").matches) byId("text").focus();
-  else byId("name").focus();
-}
-
-/** Saves the input field as the draft of the open conversation. */
-function keepDraft() {
-  if (chat.open) chat.open.draft = byId("text").value;
-}
-
-function scrollTo(id) {
-  const scroll = byId("scroll");
-  scroll.scrollTop = scroll.scrollHeight;
-  const row = id && [...byId("messages").children].find((row) => row.entryKey === id);
-  if (!row) return;
-  row.classList.add("found");
-  row.scrollIntoView({ block: "center" });
-}
+// The banner
 
 /** Runs `act` and shows its error, if any. Returns whether it succeeded. */
 async function attempt(act) {
@@ -58,14 +11,16 @@ async function attempt(act) {
     await act();
     return true;
   } catch (error) {
-    remark(error.message);
+    remark(explain(error));
     return false;
   }
 }
 
+const isRemarked = (text) => byId("remark").textContent.includes(text);
+
 /** Removes the banner if it has this text, which is no longer true. */
 function endRemark(text) {
-  if (byId("remark").textContent.includes(text)) remark("");
+  if (isRemarked(text)) remark("");
 }
 
 /** Shows a banner above the messages, optionally with an action button. */
@@ -83,10 +38,15 @@ function remark(text, label = "", act = null) {
   byId("remark").replaceChildren(...(text ? [make("span", {}, text), ...buttons] : []));
 }
 
+/** Asks before an action that is hard to undo. The focus goes to the button that cancels it. */
+function askFirst(question, label, act) {
+  remark(question, label, act);
+  byId("remark").lastChild.focus();
+}
+
 // Rendering
 
 function show() {
-  showConversations();
   const { open, search } = chat;
   document.body.dataset.open = open?.name ?? "";
   setText(byId("name"), search ? `Search: ${search.words}` : open?.name ?? "");
@@ -94,38 +54,43 @@ function show() {
   setText(byId("topic"), about ?? "");
   byId("topic").title = byId("topic").textContent;
   byId("write").hidden = !open;
-  byId("who").hidden = !open || !isChannel(open.name);
+  byId("who").hidden = !open?.channel;
   setText(byId("who"), chat.members.length ? plural(chat.members.length, "member") : "members");
   byId("text").placeholder = open ? `Message to ${open.name}` : "";
   showAccess();
   showOverview();
   showMessages();
+  // After the messages, which may have been marked as read.
+  showConversations();
   showPeople();
 }
 
 /** Says who can read the open channel, next to where the user writes. */
 function showAccess() {
-  const channel = chat.open?.channel;
-  byId("access").hidden = !channel;
+  const { open } = chat;
+  const channel = open?.channel;
+  const isShut = open && isOutside(open) && hasUnsent(open);
+  byId("access").hidden = !channel && !isShut;
   byId("access").className = channel?.by_invitation ? "private" : "public";
-  setText(byId("access"), channel?.by_invitation ? "Private: only invited members can read this." : "Public: anyone can join and read this.");
+  const access = channel?.by_invitation ? "Private: only invited members can read this." : "Public: anyone can join and read this.";
+  setText(byId("access"), isShut ? "You are not a member. This channel is listed only because you have unsent text in it." : access);
 }
 
 function showConversations() {
-  const unread = [...chat.conversations.values()].filter((one) => one.unread && (one !== chat.open || document.hidden)).length;
+  const listed = [...chat.conversations.values()].filter((one) => !isOutside(one) || hasUnsent(one));
+  const unread = listed.filter((one) => one.unread).length;
   document.title = `${unread ? `(${unread}) ` : ""}${chat.open?.name ?? chat.service.name}`;
-  const all = [...chat.conversations.values()].sort((one, other) => (other.last_ms ?? 0) - (one.last_ms ?? 0) || byName(({ name }) => name)(one, other));
+  const all = listed.sort((one, other) => (other.last_ms ?? 0) - (one.last_ms ?? 0) || byName(({ name }) => name)(one, other));
   const create = ({ name }) => make("li", {}, make("a", { href: addressOf(name) }, faceOf(name), make("span", { className: "name" }, name), make("small"), make("span", { className: "count" })));
   fill(byId("conversations"), all, ({ name }) => name, create, (row, conversation) => {
     const [link] = row.children;
     const [face, , access, count] = link.children;
-    setText(access, !conversation.channel ? "" : conversation.channel.by_invitation ? "private" : "public");
-    const isOpen = conversation === chat.open;
-    link.ariaCurrent = isOpen ? "page" : null;
-    row.classList.toggle("unread", !isOpen && conversation.unread > 0);
+    setText(access, isOutside(conversation) ? "not a member" : !conversation.channel ? "" : conversation.channel.by_invitation ? "private" : "public");
+    link.ariaCurrent = conversation === chat.open ? "page" : null;
+    row.classList.toggle("unread", conversation.unread > 0);
     face.classList.toggle("online", conversation.online === true);
     link.title = conversation.online === null ? conversation.channel?.topic ?? "" : conversation.online ? "online" : "offline";
-    setText(count, !isOpen && conversation.unread ? String(Math.min(conversation.unread, 999)) : "");
+    setText(count, conversation.unread ? String(Math.min(conversation.unread, 999)) : "");
     count.ariaLabel = `${conversation.unread} unread`;
   });
   byId("others-title").hidden = !chat.others.length;
@@ -140,36 +105,42 @@ function showConversations() {
   fill(byId("others"), chat.others, ({ name }) => name, makeOther, (row, { size }) => setText(row.querySelector("small"), String(size)));
 }
 
-function showMessages() {
+/** Renders the messages. With `follows`, a conversation that is scrolled to its end stays there and counts as read. */
+function showMessages({ follows = true } = {}) {
   const { open, search } = chat;
-  const scroll = byId("scroll");
-  const isAtEnd = scroll.scrollHeight - scroll.scrollTop - scroll.clientHeight < 80;
+  const staysAtEnd = follows && open && !open.hasNewer && isAtEnd();
   const messages = search ? search.messages ?? [] : [...(open?.messages ?? []), ...(open?.hasNewer ? [] : open?.outbox ?? [])];
   const rows = search ? messages.map((message) => ({ message, isFirst: true, key: `${placeOf(message)} ${message.id}` })) : rowsOf(messages);
-  const retry = {
-    again: (message) => deliver(open, message, show),
-    remove: (message) => {
-      drop(open, message);
-      show();
-    },
+  const context = {
+    conversation: open,
     lastDelivered: messages.findLast((message) => deliveryOf(message) === "delivered"),
     place: search && ((message) => make("a", { className: "place", href: addressOf(placeOf(message), message.id) }, `in ${placeOf(message)}, ${new Date(message.time_ms).toLocaleDateString()}`)),
   };
-  fill(byId("messages"), rows, ({ key }) => key, makeRow, (row, entry) => showRow(row, entry, retry));
-  byId("earlier").hidden = !open?.hasEarlier || !messages.length;
+  fill(byId("messages"), rows, ({ key }) => key, makeRow, (row, entry) => showRow(row, entry, context));
+  byId("earlier").hidden = !open?.hasEarlier || !open.messages?.length;
+  byId("later").hidden = !open?.hasNewer || !open.messages?.length;
   byId("more").hidden = !search?.cursor;
-  byId("newest").hidden = !open?.hasNewer;
-  const isLoading = search ? !search.messages : open && !open.messages;
-  const none = search ? "No message has all these words." : open ? "Nobody has written here yet." : "Choose a conversation, or open a new one.";
   byId("empty").hidden = messages.length > 0 || !byId("guide").hidden;
-  setText(byId("empty"), isLoading ? "…" : none);
-  if (isAtEnd && !search) scroll.scrollTop = scroll.scrollHeight;
-  if (open && isAtEnd) markRead(open);
+  setText(byId("empty"), emptyText());
+  if (staysAtEnd) markRead(open);
+  byId("newest").hidden = !open?.messages || !(open.hasNewer || open.unread);
+  setText(byId("newest"), open?.unread ? `${open.unread} unread: jump to the newest` : "Jump to the newest messages");
+  if (staysAtEnd) byId("scroll").scrollTop = byId("scroll").scrollHeight;
+}
+
+/** Says why the view has no messages. */
+function emptyText() {
+  const { open, search } = chat;
+  const view = search ?? open;
+  if (!view) return "Choose a conversation, or open a new one.";
+  if (view.messages) return search ? "No message has all these words." : "Nobody has written here yet.";
+  if (view.error) return `${search ? "The search has failed" : "The messages cannot be loaded"}: ${asSentence(view.error)}`;
+  return open && isOutside(open) ? "" : "…";
 }
 
 function showPeople() {
   const { open, members } = chat;
-  const isShown = Boolean(open && isChannel(open.name) && byId("who").ariaExpanded === "true");
+  const isShown = Boolean(open?.channel && byId("who").ariaExpanded === "true");
   byId("people").hidden = !isShown;
   if (!isShown) return;
   setText(byId("people-title"), plural(members.length, "member"));
@@ -197,8 +168,8 @@ function loadWho() {
   clearTimeout(whoTimer);
   whoTimer = setTimeout(async () => {
     const { open } = chat;
-    const found = open && (await ask("GET", pathOf(open.name)).catch(() => null));
-    if (!found || open !== chat.open) return;
+    const found = open && !isOutside(open) && (await ask("GET", pathOf(open.name)).catch(() => null));
+    if (!found || open !== chat.open || isOutside(open)) return;
     if (isChannel(open.name)) [open.channel, chat.members] = [found, found.members];
     else open.online = found.online;
     show();
@@ -209,11 +180,12 @@ function loadWho() {
 
 /** Opens a conversation by name, joining it first if it is a channel. Returns whether it succeeded. */
 async function openName(name) {
+  // Clear the banner first, since a Herd node can report a closed invitation at any moment after the join.
+  remark("");
   if (isChannel(name) || isInvitation(name)) {
     const isDone = await attempt(async () => {
       // For an invitation, only the response has the channel's name.
-      const channel = await ask("PUT", `channels/${encodeURIComponent(name)}`);
-      [name, conversationOf(channel.name).channel] = [channel.name, channel];
+      ({ name } = await ask("PUT", `channels/${encodeURIComponent(name)}`));
       await loadConversations();
       await loadOverview();
     });
@@ -224,17 +196,16 @@ async function openName(name) {
     const person = await ask("GET", pathOf(name)).catch(() => null);
     if (person) name = person.nick;
   }
-  remark("");
-  // Rejoining the open channel does not change the URL and fires no `hashchange` event, so navigate directly.
-  if (location.hash === addressOf(name)) await followAddress();
-  else location.hash = addressOf(name);
+  await goTo(addressOf(name));
   return true;
 }
 
-async function removeMember(channel, nick) {
-  // A removal closes all invitations.
-  if (await attempt(() => ask("DELETE", `${pathOf(channel)}/members/${segmentOf(nick)}`))) byId("invitation").hidden = true;
-  loadWho();
+function removeMember(channel, nick) {
+  askFirst(`Remove ${nick} from ${channel}?`, "Remove", async () => {
+    // A removal closes all invitations.
+    if (await attempt(() => ask("DELETE", `${pathOf(channel)}/members/${segmentOf(nick)}`))) byId("invitation").hidden = true;
+    loadWho();
+  });
 }
 
 async function leave() {
@@ -244,7 +215,7 @@ async function leave() {
     await loadConversations();
     location.hash = "";
   });
-  if (channel?.by_invitation) remark(`${name} is private, so you may need a new invitation to return.`, "Leave", isLeft);
+  if (channel?.by_invitation) askFirst(`${name} is private, so you may need a new invitation to return.`, "Leave", isLeft);
   else await isLeft();
 }
 
@@ -255,27 +226,8 @@ function write() {
   if (command) return remark(`Not sent: unknown command ${command}. The only command is "/me". To start a message with a slash, type two.`);
   byId("text").value = "";
   if (chat.open.hasNewer) toNewest();
-  send(chat.open, text, show);
+  send(chat.open, text);
   byId("scroll").scrollTop = byId("scroll").scrollHeight;
-}
-
-async function toNewest() {
-  await attempt(() => loadMessages(chat.open));
-  show();
-  scrollTo("");
-}
-
-async function toEarlier() {
-  const scroll = byId("scroll");
-  const behind = scroll.scrollHeight - scroll.scrollTop;
-  await attempt(() => loadEarlier(chat.open));
-  show();
-  scroll.scrollTop = scroll.scrollHeight - behind;
-}
-
-async function toMoreMatches() {
-  await attempt(() => loadMatches(chat.search));
-  show();
 }
 
 function onKey(event) {
@@ -304,10 +256,11 @@ const listeners = {
     chat.own = nick;
     setText(byId("own"), nick);
     endRemark(UNREACHABLE);
-    if (!anew) return;
+    if (!anew) return chat.open?.error && followAddress();
     for (const conversation of chat.conversations.values()) conversation.messages = null;
     chat.deliveries.clear();
     await attempt(loadConversations);
+    for (const conversation of chat.conversations.values()) deliver(conversation);
     await attempt(loadOverview);
     await followAddress();
     await attempt(loadOthers);
@@ -316,9 +269,6 @@ const listeners = {
   message(message) {
     const conversation = conversationOf(placeOf(message));
     const own = isOwn(message.from);
-    // Remove the pending copy of the user's own message, since this event can arrive before the POST's response.
-    const sent = own && conversation.outbox.find(({ text, error }) => text.trimEnd() === message.text && !error);
-    if (sent) drop(conversation, sent);
     if (own) endRemark("The servers have no majority");
     addMessage(conversation, message);
     if (!own) {
@@ -329,8 +279,11 @@ const listeners = {
     show();
   },
   async joined({ nick, channel }) {
-    if (isOwn(nick)) endRemark(`no longer a member of ${channel}.`);
-    if (isOwn(nick)) await attempt(() => Promise.all([loadConversations(), loadOverview()]));
+    if (isOwn(nick)) {
+      endRemark(` a member of ${channel}.`);
+      await attempt(() => Promise.all([loadConversations(), loadOverview()]));
+      if (chat.open?.name === channel && !chat.open.messages) await followAddress();
+    }
     changed(channel);
   },
   async left({ nick, channel, by }) {
@@ -338,7 +291,6 @@ const listeners = {
     if (channel && isOwn(nick)) {
       remark(`${by ? `${by} has removed you from ${channel}. ` : ""}You are no longer a member of ${channel}.`);
       await attempt(loadConversations);
-      if (chat.open?.name === channel) location.hash = "";
       await attempt(loadOthers);
     }
     changed(channel);
@@ -392,9 +344,10 @@ const listeners = {
     remark(text);
     // The remark may say that a nickname has a new owner, whose conversation is not the one that is loaded.
     const loaded = [...chat.conversations.values()].filter(({ name, messages }) => messages && !isChannel(name));
-    for (const conversation of loaded) conversation.messages = null;
+    const { open } = chat;
+    for (const conversation of loaded) if (conversation !== open) conversation.messages = null;
     await attempt(loadConversations);
-    if (loaded.includes(chat.open)) await attempt(() => loadMessages(chat.open));
+    if (loaded.includes(open)) await attempt(() => loadMessages(open));
     show();
   },
   beat() {},
@@ -413,11 +366,16 @@ function begin() {
   if (!chat.awaitsEnd) location.reload();
 }
 
-async function onBreak() {
-  const service = await ask("GET", "service").catch(() => null);
-  if (!service) remark(UNREACHABLE);
-  else if (!service.own) begin();
+/** Returns whether the user still has a session, and reloads the page if not. Throws if the server is unreachable. */
+async function checkSession() {
+  const { own } = await ask("GET", "service");
+  // Someone else may have logged in in another tab, which replaces the cookie.
+  const isValid = Boolean(own) && (!chat.service.own.account || own.account === chat.service.own.account);
+  if (!isValid) begin();
+  return isValid;
 }
+
+const onBreak = () => checkSession().catch(() => remark(UNREACHABLE));
 
 // Startup
 
@@ -468,13 +426,15 @@ function listen() {
     write();
   });
   byId("search").addEventListener("keydown", ({ key, target }) => {
-    if (key === "Enter" && target.value.trim()) location.hash = `?${encodeURIComponent(target.value.trim())}`;
+    if (key === "Enter" && target.value.trim()) goTo(`?${encodeURIComponent(target.value.trim())}`);
   });
   byId("who").addEventListener("click", () => togglePeople(byId("people").hidden));
   byId("close-people").addEventListener("click", () => togglePeople(false));
   byId("members").addEventListener("click", () => isWide.matches || togglePeople(false));
   byId("leave").addEventListener("click", leave);
   byId("earlier").addEventListener("click", toEarlier);
+  byId("later").addEventListener("click", toLater);
+  byId("scroll").addEventListener("scroll", () => chat.open?.unread && isAtEnd() && show());
   byId("more").addEventListener("click", toMoreMatches);
   byId("newest").addEventListener("click", toNewest);
   window.addEventListener("pagehide", () => {
@@ -494,6 +454,7 @@ async function start() {
   if (!own) return logIn();
   sessionStorage.removeItem("farewell");
   chat.own = own.nick;
+  chat.memberships = new Set(JSON.parse(localStorage.getItem(membershipsKey(own))));
   restoreUnsent();
   byId("exit").hidden = Boolean(nick) && !password;
   byId("chat").hidden = false;

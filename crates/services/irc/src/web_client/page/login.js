@@ -24,7 +24,7 @@ async function resume() {
       return offerToEnter();
     }
     remark(`Trying to log you in again: ${error.message}`);
-    await new Promise((resolve) => setTimeout(resolve, RESUME_RETRY_MS));
+    await pause(RESUME_RETRY_MS);
   }
 }
 
@@ -42,6 +42,7 @@ function offerToEnter() {
   byId("password-field").firstChild.data = accounts === "optional" ? "Password, if you have an account " : "Password ";
   byId("password").required = accounts === "required";
   byId("server-field").hidden = !password;
+  byId("reveal-field").hidden = accounts === "none";
   showCodeField();
   byId("enter").hidden = false;
   byId(nick ? "server-password" : "nick").focus();
@@ -55,14 +56,16 @@ function showCodeField() {
 
 async function enter(form) {
   try {
-    await ask("POST", "session", form);
+    const { own } = await ask("POST", "session", form);
+    // The name may have had another owner.
+    if (form.register) localStorage.removeItem(membershipsKey(own));
     byId("enter").hidden = true;
     await start();
   } catch (error) {
     // The admin may have changed who can register.
     chat.service = await ask("GET", "service").catch(() => chat.service);
     // Only now, because the form ignores another attempt until this function has returned.
-    setText(byId("enter-error"), error.message);
+    setText(byId("enter-error"), form.register ? explain(error) : error.message);
     offerToEnter();
   }
 }
@@ -75,14 +78,14 @@ async function endSession(act) {
     location.reload();
   } catch (error) {
     chat.awaitsEnd = false;
-    remark(error.message);
+    remark(explain(error));
   }
 }
 
 const logOut = () => endSession(async () => {
   const error = await ask("DELETE", "session").catch((error) => error);
   // With these statuses too, the server has ended the session and deleted the cookie.
-  if (error && ![401, 503].includes(error.status)) throw new Error(`You are still logged in: ${error.message}`);
+  if (error && ![401, 503].includes(error.status)) throw new Error(`You ${error.isUnknown ? "may still be" : "are still"} logged in: ${error.message}`);
   // Do not save unsent messages, so that the next user does not see them.
   chat.isLeaving = true;
   return error?.status === 503 ? `${error.message}.` : "You are logged out.";
@@ -98,11 +101,21 @@ function togglePasswordForm() {
 }
 
 const changePassword = () => endSession(async () => {
+  if (byId("new-password").value !== byId("repeated-password").value) throw new Error("The two new passwords differ. Type them again.");
   await ask("PATCH", "session", { old_password: byId("old-password").value, password: byId("new-password").value });
   return "Your password is changed. Log in with the new one.";
 });
 
+/** Makes a checkbox reveal the passwords in its form, so that the user can check them for typos. */
+function offerToReveal(checkbox) {
+  const fields = checkbox.form.querySelectorAll("[type=password]");
+  checkbox.addEventListener("change", () => {
+    for (const field of fields) Object.assign(field, { type: checkbox.checked ? "text" : "password", spellcheck: false, autocapitalize: "none" });
+  });
+}
+
 function listenToLogin() {
+  document.querySelectorAll(".reveal").forEach(offerToReveal);
   byId("to-password").addEventListener("click", togglePasswordForm);
   onSubmit("change-password", changePassword);
   onSubmit("enter", () => {

@@ -40,21 +40,21 @@ function makeRow({ day, message }) {
   return row;
 }
 
-/** Updates the mutable parts of a row. For a failed message, `again` resends it and `remove` discards it. */
-function showRow(row, { message, isFirst }, { again, remove, place, lastDelivered }) {
+/** Updates the mutable parts of a row. */
+function showRow(row, { message, isFirst }, { conversation, place, lastDelivered }) {
   if (!message) return;
   const isWaiting = Boolean(message.key);
-  row.className = `${message.kind}${isFirst ? " first" : ""}${isWaiting ? " pending" : ""}`;
+  row.className = `${message.kind}${isFirst ? " first" : ""}${isWaiting ? " pending" : ""}${chat.found && message.id === chat.found ? " found" : ""}`;
   const head = row.querySelector(".head");
   // Hide a repeated heading only visually, so that screen readers still get the sender of each message.
   head.classList.toggle("unseen", !isFirst);
   const face = row.querySelector(".face");
   if (isFirst && !face) row.prepend(faceOf(message.from));
   else if (!isFirst) face?.remove();
-  const failed = row.querySelector(".failed");
-  if (Boolean(message.error) !== Boolean(failed)) {
-    failed?.remove();
-    if (message.error) row.append(failure(message, again, remove));
+  const status = isWaiting ? statusOf(conversation, message) : null;
+  if (row.querySelector(".status span")?.textContent !== status?.text) {
+    row.querySelector(".status")?.remove();
+    if (status) row.append(makeStatus(status));
   }
   // Of the delivered messages, only the last one says so.
   const delivery = deliveryOf(message);
@@ -66,11 +66,9 @@ function showRow(row, { message, isFirst }, { again, remove, place, lastDelivere
   if (place && !row.querySelector(".place")) row.querySelector(".head").append(place(message));
 }
 
-function failure(message, again, remove) {
-  const [retry, giveUp] = [make("button", { type: "button" }, "Send again"), make("button", { type: "button" }, "Remove")];
-  retry.addEventListener("click", () => again(message));
-  giveUp.addEventListener("click", () => remove(message));
-  return make("div", { className: "failed", role: "alert" }, make("span", {}, `Not sent: ${message.error}`), retry, giveUp);
+function makeStatus({ text, style, buttons }) {
+  const controls = Object.entries(buttons).map(([label, act]) => button(label, act));
+  return make("div", { className: `status ${style}`, role: style === "failed" ? "alert" : "status" }, make("span", {}, text), ...controls);
 }
 
 /** Splits a message into text and links, and strips IRC colour and formatting codes. */

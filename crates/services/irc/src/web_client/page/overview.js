@@ -68,7 +68,7 @@ function toggleFounding(isShown) {
 
 async function found() {
   const channel = await ask("POST", "channels", { name: byId("found-name").value.trim() });
-  conversationOf(channel.name).channel = channel;
+  await loadConversations();
   byId("found-name").value = "";
   toggleFounding(false);
   remark("");

@@ -49,12 +49,38 @@ fn attempts_that_wait_on_two_servers_are_stored_once() {
             ann.request("POST", "/v1/people/bob/messages").with_json(&json!({ "id": "a", "text": "hi" }));
         (ann.server, cluster.send_http(ann.server, &request))
     });
-    cluster.advance(11_000);
+    cluster.advance(4_000);
     cluster.is_up = true;
     for (server, exchange) in attempts {
         assert_eq!(cluster.response(server, exchange).read::<Value>().expect("JSON")["id"], "1-1");
     }
     assert_eq!(cluster.texts(bob), ["hi"]);
+}
+
+#[test]
+fn a_request_that_may_still_take_effect_is_answered_with_504() {
+    let message = json!({ "id": "a", "text": "hi" });
+    for (method, target, body) in [
+        ("POST", "/v1/people/bob/messages", &message),
+        ("PUT", "/v1/channels/coffee", &json!({})),
+        ("PUT", "/v1/channels/tea/members/bob", &json!({})),
+        ("DELETE", "/v1/channels/tea", &json!({})),
+        ("PUT", "/v1/people/bob/block", &json!({})),
+    ] {
+        let mut cluster = TestCluster::with(1, WEB);
+        let ann = register(&mut cluster, 0, "ann");
+        let bob = cluster.user(0, "bob");
+        assert_eq!(ann.ask(&mut cluster, "PUT", "/v1/channels/tea", &Value::Null).0, 200);
+        cluster.is_up = false;
+        let exchange = cluster.send_http(0, &ann.request(method, target).with_json(body));
+        cluster.advance(6_000);
+        assert_eq!(cluster.response(0, exchange).status, 504, "{method} {target}");
+        cluster.is_up = true;
+        if method == "POST" {
+            assert_eq!(say(&mut cluster, &ann, "a", "hi"), (200, json!("2-1")));
+            assert_eq!(cluster.texts(bob), ["hi"]);
+        }
+    }
 }
 
 #[test]

@@ -85,6 +85,17 @@ fn a_user_goes_offline_within_a_minute_of_closing_the_page_and_can_resume() {
 }
 
 #[test]
+fn a_name_with_a_cluster_tag_is_refused_and_not_cut_short() {
+    let mut cluster = TestCluster::with(1, WEB);
+    let form = json!({ "nick": "carol@example.com", "password": PASSWORD, "register": true });
+    assert_eq!(log_in(&mut cluster, 0, &form).err(), Some(400));
+    let irc = cluster.connect_irc(0);
+    let lines = cluster.irc(irc, &format!("PASS :register:{PASSWORD}\nNICK carol[m]\nUSER carol 0 * :x"));
+    assert!(lines.iter().any(|line| line.contains("a name must have")), "{lines:?}");
+    register(&mut cluster, 0, "carol");
+}
+
+#[test]
 fn new_names_of_dots_are_refused_and_existing_ones_work() {
     let mut cluster = TestCluster::with(1, WEB);
     let ann = cluster.user(0, "ann");

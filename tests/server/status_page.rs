@@ -59,7 +59,14 @@ fn the_page_reports_problems_and_their_recovery() {
         let verdict = browser.text("#verdict");
         verdict.contains("absent for") && verdict.contains("Agents: c.")
     });
-    boxes.start(2, &[]);
+    assert!(browser.text("#verdict").contains("survives fewer failures"));
+    boxes.kill(1);
+    let lost = "a has lost the majority of its voters, so writes fail";
+    wait_until(lost, || browser.text("#verdict").contains(lost));
+    assert!(!browser.text("#main").contains("survives"));
+    let terminal = boxes.ovid("grid status grid.json").stdout;
+    assert!(terminal.contains(lost) && !terminal.contains("survives"), "{terminal}");
+    (1..3).for_each(|id| boxes.start(id, &[]));
     wait_until("everything has recovered", || browser.text("#verdict").starts_with("All is well"));
 
     // On a busy machine, a slow response counts as a lost connection for a moment.

@@ -95,30 +95,45 @@ impl LogStatus {
     /// The problems of the log, as far as its member `own`, which has reported this status, knows them.
     pub fn problems(&self, own: &str) -> Vec<Problem> {
         if self.members.iter().any(|member| member.name == own && member.differs()) {
-            return self.members.iter().flat_map(LogMember::problems).collect();
+            return self.members.iter().flat_map(|member| member.problems(false)).collect();
         }
         if let Some(why) = &self.trouble {
             return vec![Problem::trouble(own, why)];
         }
-        let voters = self.members.iter().filter(|member| member.votes);
-        let has_majority = voters.clone().filter(|voter| voter.reachable).count() > voters.count() / 2;
+        let is_majority_lost = self.is_majority_lost();
         let problem = match &*self.role {
             "failed" => Some((ProblemKind::Agent, "has failed")),
             "waiting" => Some((ProblemKind::Writes, "is waiting for its log")),
+            _ if is_majority_lost => Some((ProblemKind::Writes, MAJORITY_LOST)),
             "repairing" => Some((ProblemKind::Voter, "is repairing its log")),
             _ if self.leader.is_none() => Some((ProblemKind::Writes, "knows no leader")),
-            "leader" if !has_majority => Some((ProblemKind::Writes, "cannot reach a majority")),
             _ if self.stalled => Some((ProblemKind::Writes, "has writes that have been waiting for seconds")),
             _ => None,
         };
         let problem = problem.map(|(kind, what)| Problem::new(kind, own, what));
-        problem.into_iter().chain(self.members.iter().flat_map(LogMember::problems)).collect()
+        let of_members = self.members.iter().flat_map(|member| member.problems(is_majority_lost));
+        problem.into_iter().chain(of_members).collect()
+    }
+
+    /// Whether this member reaches too few voters to commit a write. A follower needs only its leader.
+    fn is_majority_lost(&self) -> bool {
+        let voters = self.members.iter().filter(|member| member.votes);
+        let reachable = voters.clone().filter(|voter| voter.reachable);
+        let has_other_leader =
+            self.role != "leader" && reachable.clone().any(|voter| Some(&voter.name) == self.leader.as_ref());
+        let (reached, all) = (reachable.count(), voters.count());
+        self.failure_tolerance.is_some() && all > 0 && reached <= all / 2 && !has_other_leader
     }
 }
 
+const MAJORITY_LOST: &str =
+    "has lost the majority of its voters, so writes fail: start or reconnect the unreachable voters";
+
 impl LogMember {
-    fn problems(&self) -> impl Iterator<Item = Problem> {
+    fn problems(&self, is_majority_lost: bool) -> impl Iterator<Item = Problem> {
         let absence = match (self.reachable, self.behind && !self.differs()) {
+            (false, _) if is_majority_lost => Some("is unreachable"),
+            (true, _) if is_majority_lost => None,
             (false, _) => Some("is unreachable, so its log survives fewer failures"),
             (true, true) => Some("does not keep up with its leader, so its log survives fewer failures"),
             (true, false) => None,
@@ -134,8 +149,8 @@ impl LogMember {
         });
         let fork = self.lost_entries_upto.map(|last| {
             let what = format!(
-                "has committed entries that its group has lost, up to entry {last}, and answers no request: \
-                 keep its data folder until you have chosen which history to continue"
+                "has committed entries that its group has lost, up to entry {last}, so the log answers no \
+                 request: keep its data folder until you have chosen which history to continue"
             );
             Problem::new(ProblemKind::Divergence, &self.name, &what)
         });

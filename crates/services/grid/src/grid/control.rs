@@ -112,7 +112,9 @@ pub fn warnings<'s>(statuses: impl IntoIterator<Item = &'s Status>) -> Vec<Strin
 pub fn failure_tolerances<'s>(statuses: impl IntoIterator<Item = &'s Status>) -> Vec<String> {
     let mut logs = SortedMap::new();
     for log in statuses.into_iter().flat_map(|status| &status.agents).filter_map(|agent| agent.log.as_ref()) {
-        let Some(tolerance) = log.failure_tolerance.filter(|_| log.leader.is_some()) else { continue };
+        let is_writable =
+            log.leader.is_some() && log.problems("").iter().all(|it| it.kind != ProblemKind::Writes);
+        let Some(tolerance) = log.failure_tolerance.filter(|_| is_writable) else { continue };
         let mut voters: Vec<&str> = log.members.iter().filter(|it| it.votes).map(|it| &*it.name).collect();
         voters.sort_unstable();
         let least = logs.entry(voters.join(", ")).or_insert(tolerance);

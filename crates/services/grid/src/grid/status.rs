@@ -153,7 +153,8 @@ mod tests {
             let member = |name, reachable| json!({"name": name, "votes": true, "reachable": reachable});
             let members = [member("a", true), member("b", reachable)];
             json!({"log": {"role": role, "term": 1, "leader": leader, "last": 1, "stored": 1, "committed": 1,
-                "applied": 1, "changing": false, "members": members, "trouble": trouble}})
+                "applied": 1, "changing": false, "members": members, "trouble": trouble,
+                "failure_tolerance": 0}})
         };
         assert_eq!(problems_with("alive", &log("leader", Some("a"), true, None)), [""; 0]);
         for (fields, problem) in [
@@ -169,10 +170,10 @@ mod tests {
         ] {
             assert_eq!(problems_with("alive", &fields), [problem]);
         }
-        assert_eq!(
-            problems_with("alive", &log("leader", Some("a"), false, None)),
-            ["a cannot reach a majority", "b is unreachable, so its log survives fewer failures"]
-        );
+        let lost = "a has lost the majority of its voters, so writes fail: start or reconnect the unreachable voters";
+        for (role, leader) in [("leader", Some("a")), ("follower", Some("b")), ("candidate", None)] {
+            assert_eq!(problems_with("alive", &log(role, leader, false, None)), [lost, "b is unreachable"]);
+        }
     }
 
     #[test]

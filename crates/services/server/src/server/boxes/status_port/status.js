@@ -195,7 +195,8 @@ function showLog(element, agent) {
   const [line, table] = element.children;
   setState(line.firstChild, log.leader ? "good" : "bad", log.leader ? `${log.leader} leads` : "no leader");
   const changing = log.changing ? ", members are being changed" : "";
-  const isKnown = isFresh && log.leader && log.failure_tolerance !== undefined;
+  const failsWrites = ({ kind, text }) => kind === "writes" && text.startsWith(`${agent.id} `);
+  const isKnown = isFresh && log.leader && log.failure_tolerance !== undefined && !past.at(-1).problems.some(failsWrites);
   const spare = isKnown ? `, survives ${plural(log.failure_tolerance, "more failure")}` : "";
   const role = log.role === "leader" ? "" : `, ${agent.id} is ${log.role}`;
   setText(line.lastChild, `term ${log.term}, ${plural(log.committed, "entry", "entries")} committed${role}${changing}${spare}`);

@@ -90,6 +90,19 @@ class Agent:
         self.process = self.spawn("log", OVID, "gossip", "serve", "--config-dir", self.folder, *flags)
         self.wait_for_api()
 
+    def start_after_loss(self, notice: Path, *flags: str) -> None:
+        """Starts a daemon whose log has lost records, and waits until it refuses a request."""
+        self.process = self.spawn("log", OVID, "gossip", "serve", "--config-dir", self.folder, *flags)
+
+        def refuses() -> bool:
+            try:
+                status, text, _ = self.exchange("GET", "agent/services")
+            except OSError:
+                return False
+            return status == 503 and f"has lost the records listed in {notice}" in text.decode()
+
+        self.case.assertTrue(wait_for(refuses, LIMIT_SECONDS), self.output())
+
     def start_consul(self) -> None:
         self.process = self.spawn("log", CONSUL, "agent", "-dev", "-config-dir", self.folder)
         self.wait_for_api()

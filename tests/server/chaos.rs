@@ -52,7 +52,11 @@ fn lost_writes_of_a_store_are_found() {
             // The server finds no log after the next kill. A deletion after the last kill would only make the
             // log fail, so there is just one.
             if lost == 0 {
-                lost = logs_in(&folder.path().join("data")).iter().flat_map(fs::remove_dir_all).count();
+                // Without the file beside the log, the server cannot tell that it had one.
+                let erase = |log: &PathBuf| {
+                    fs::remove_file(log.with_added_extension("exists")).and_then(|()| fs::remove_dir_all(log))
+                };
+                lost = logs_in(&folder.path().join("data")).iter().flat_map(erase).count();
             }
             run.has_ended()
         });

@@ -65,6 +65,46 @@ fn a_closed_port_and_a_deleted_folder_are_problems() {
 }
 
 #[test]
+fn a_store_without_its_folders_serves_nothing_until_the_loss_is_accepted() {
+    let (_, port) = free_ports(2);
+    let single = format!(
+        r#""s": {{"type": "kvs", "box": "{{0}}", "attrs": {{"log": "local", "http": "127.0.0.1:{port}"}}}}"#
+    );
+    for (n, entry) in [(1, single), (2, store(2, port, ""))] {
+        let mut boxes = Boxes::new(n, &entry);
+        (0..n).for_each(|id| boxes.start(id, &[]));
+        put(port, "lock?cas=0");
+        (0..n).for_each(|id| boxes.kill(id));
+        let files = (0..n).flat_map(|id| fs::read_dir(boxes.data_of(id)).expect("listed"));
+        let logs: Vec<_> = files.flatten().map(|file| file.path()).filter(|path| path.is_dir()).collect();
+        for log in &logs {
+            fs::remove_dir_all(log).expect("removed");
+        }
+        for is_restart in [false, true] {
+            (0..n).filter(|_| is_restart).for_each(|id| boxes.kill(id));
+            (0..n).for_each(|id| boxes.start(id, &[]));
+            wait_for_problem(&boxes, "to accept the loss");
+        }
+        let requests = ["PUT /v1/kv/lock?cas=0", "GET /v1/kv/lock?stale"];
+        for mut stream in requests.map(|request| http(localhost(port), request, "\r\n")) {
+            let mut response = String::new();
+            stream.read_to_string(&mut response).expect("a response");
+            assert!(
+                response.starts_with("HTTP/1.1 50") && response.contains("to accept the loss"),
+                "{response}"
+            );
+        }
+        for log in &logs {
+            fs::remove_file(log.join("lost")).expect("there");
+        }
+        wait_until("the loss is accepted", || {
+            !boxes.ovid("grid status grid.json").stdout.contains("the loss")
+        });
+        put(port, "lock?cas=0");
+    }
+}
+
+#[test]
 fn a_quota_warns_before_it_is_a_problem_and_deleting_ends_both() {
     let (_, port) = free_ports(1);
     let mut boxes = Boxes::new(1, &store(1, port, r#", "quota_bytes": 2000"#));

@@ -35,8 +35,12 @@ fn a_store_survives_a_torn_tail_and_a_damaged_record() {
     fs::write(&segment, &bytes).expect("written");
     let Finished { code, stdout: report, .. } = boxes.log("verify", 0, "store.local");
     assert_eq!(code, Some(1), "{report}");
-    assert!(report.contains("its agent continues without these records"), "{report}");
+    assert!(report.contains("its agent serves nothing until"), "{report}");
     boxes.start(0, &[]);
+    let answer = client.ask("get a");
+    assert!(answer.starts_with("error") && answer.contains("to accept the loss"), "{answer}");
+    fs::remove_file(segment.with_file_name("lost")).expect("there");
+    wait_until("the store serves", || client.ask("get a").starts_with("value"));
     assert_eq!(client.ask("get a"), "value value-of-a");
     assert_eq!(client.ask("get b"), "nothing", "a damaged value is never returned");
     assert_eq!(client.ask("get c"), "value value-of-c");

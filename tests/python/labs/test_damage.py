@@ -135,7 +135,7 @@ class DamageTest(AgentCase):
         self.assertEqual(self.answer(agent, "GET", "kv/colour?keys&stale"), ["colour-2"])
         self.assertTrue(rows.with_name("rows.damaged").exists())
 
-    def test_a_lost_record_is_a_problem_until_it_is_accepted(self) -> None:
+    def test_a_lost_record_stops_the_daemon_until_it_is_accepted(self) -> None:
         (agent,) = self.voters(1)
         for name in ("first-2", "second-2", "third-2"):
             agent.request("PUT", "agent/service/register", {"Name": name})
@@ -145,10 +145,10 @@ class DamageTest(AgentCase):
             for _ in range(2):
                 kill(agent)
                 segment.write_bytes(segment.read_bytes().replace(name + b"-2", name + b"-3"))
-                self.start(agent)
-                self.until(lambda: f"has lost the records listed in {notice}" in problems(agent))
+                agent.start_after_loss(notice, "--voters", "1")
             reports += re.findall(r"records \d+", notice.read_text())
             notice.unlink()
+            agent.wait_for_api()
             self.await_health()
         self.assertEqual((len(reports), len(set(reports)), agent.services()), (2, 2, ["second-2"]))
 

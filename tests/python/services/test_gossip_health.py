@@ -100,7 +100,7 @@ class Logs(AgentCase):
         with urlopen(f"http://{daemon.http}/api/problems") as response:
             return response.read().decode()
 
-    def test_a_lost_end_or_folder_is_a_problem_until_it_is_accepted(self):
+    def test_a_lost_end_or_folder_stops_the_daemon_until_it_is_accepted(self):
         daemon = self.agent(1, "n1")
         daemon.start_ovid()
         daemon.request("PUT", "agent/service/register", {"name": "web"})
@@ -121,11 +121,11 @@ class Logs(AgentCase):
             daemon.process.wait()
             damage()
             self.assertNotEqual(run(OVID, "log", "verify", log).returncode, 0)
-            daemon.start_ovid()
-            self.assertTrue(wait_for(lambda: str(log / "lost") in self.problems(daemon), LIMIT_SECONDS))
-            self.assertNotIn("mail", daemon.services())
+            daemon.start_after_loss(log / "lost")
             (log / "lost").unlink()
-            self.assertTrue(wait_for(lambda: "lost" not in self.problems(daemon), LIMIT_SECONDS))
+            daemon.wait_for_api()
+            self.assertNotIn("mail", daemon.services())
+            self.assertNotIn("lost", self.problems(daemon))
 
 
 class Disks(AgentCase):

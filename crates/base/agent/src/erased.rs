@@ -93,6 +93,11 @@ pub trait ErasedAgent: Send {
     }
 
     #[doc(hidden)]
+    fn failure_response(&self, _port: Port, _request: &AgentBytes, _why: &str) -> Option<AgentBytes> {
+        None
+    }
+
+    #[doc(hidden)]
     fn schema(&self) -> Option<String> {
         None
     }
@@ -202,6 +207,12 @@ where
 
     fn take_result_digest(&mut self) -> Option<u32> {
         self.agent.take_result_digest()
+    }
+
+    fn failure_response(&self, port: Port, request: &AgentBytes, why: &str) -> Option<AgentBytes> {
+        let request = A::Msg::decode_shared(port, request.bytes.clone()).ok()?;
+        let response = self.agent.failure_response(port, &request, why)?;
+        Some(AgentBytes { kind: response.kind(), bytes: response.encode_shared() })
     }
 
     fn schema(&self) -> Option<String> {
@@ -331,6 +342,10 @@ impl Agent for AnyAgent {
 
     fn take_result_digest(&mut self) -> Option<u32> {
         self.agent.take_result_digest()
+    }
+
+    fn failure_response(&self, port: Port, request: &AgentBytes, why: &str) -> Option<AgentBytes> {
+        self.agent.failure_response(port, request, why)
     }
 
     fn schema(&self) -> Option<String> {

@@ -269,6 +269,13 @@ pub trait Agent {
         None
     }
 
+    /// The response to `request` while the agent's log serves nothing, for the reason `why`. The agent does
+    /// not get that request. An earlier copy of it may have taken effect.
+    #[doc(hidden)]
+    fn failure_response(&self, _port: Port, _request: &Self::Msg, _why: &str) -> Option<Self::Msg> {
+        None
+    }
+
     /// Describes the records that this version understands, for the replicas of later versions.
     #[doc(hidden)]
     fn schema(&self) -> Option<String> {

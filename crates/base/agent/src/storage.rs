@@ -304,4 +304,8 @@ pub struct Recovered {
     pub damaged: Vec<(Index, Index)>,
     /// Whether some part of the disk is damaged and its former contents are unknown.
     pub suspect: bool,
+    /// If the log has lost data that the operator has not given up yet, a message that names the remedy. A
+    /// member of a replicated log gets it if its whole folder has vanished. It may then copy the log from the
+    /// other members, but must not start a new one.
+    pub loss: Option<String>,
 }

@@ -168,8 +168,8 @@ fn is_local_log(seen: &Inspection) -> bool {
 
 const LOST_REPLICATED: &str = "a server with this log neither votes nor leads until it has recovered any \
     lost entries from the other members; start it, and check `log status` there";
-const LOST_LOCAL: &str = "no other server has this log, and its agent continues without these records; \
-    restore the folder from a backup if there is one";
+const LOST_LOCAL: &str = "no other server has this log, so its agent serves nothing until you restore the \
+    folder from a backup, or accept the loss by deleting the file `lost` that its next start writes";
 const ROWS_REPLICATED: &str =
     "at its next start, the server rebuilds them from the log or fetches them from the other members";
 const ROWS_LOCAL: &str = "if the log still starts with entry 1, the next start rebuilds them; otherwise stop \

@@ -14,8 +14,8 @@ use ovid_log::shard::{self, Divisible, Progress};
 
 use crate::client::ClientPool;
 use crate::gateway::{self, Gateway};
-use crate::protocol::{HttpMessage, Message};
-use crate::{ClientMessage, Kvs, division};
+use crate::protocol::{HttpMessage, Message, Reply};
+use crate::{Answer, ClientMessage, Kvs, RequestId, division};
 
 /// The `kvs` agent: a [`Kvs`] that also accepts the requests of gateways.
 #[derive(Debug)]
@@ -105,6 +105,22 @@ impl Agent for Store {
 
     fn halted(&self) -> Option<&str> {
         self.kvs.halted()
+    }
+
+    fn failure_response(&self, _: ovid_agent::Port, request: &Message, why: &str) -> Option<Message> {
+        let why = why.to_owned();
+        match request {
+            Message::Text(request) => {
+                let answer = if request.changes_keys() { Answer::Unknown(why) } else { Answer::Refused(why) };
+                Some(RequestId::of(request)?.answer(answer))
+            }
+            Message::Http(HttpMessage::Request(request)) => Some(Message::Http(HttpMessage::Reply {
+                call: request.call,
+                reply: Reply::Failed(why),
+                shards: self.kvs.progress.to,
+            })),
+            Message::Http(_) => None,
+        }
     }
 
     fn state_digest(&self, from: &[u8]) -> Option<StateDigest> {

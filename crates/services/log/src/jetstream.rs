@@ -372,6 +372,10 @@ impl ReplicatedLog for JetStream {
         }
     }
 
+    fn loss(&self) -> Option<&str> {
+        self.known_loss()
+    }
+
     fn status(&self) -> Status {
         let (role, failure) = match &self.phase {
             Phase::Failed(why) => (MemberRole::Failed, Some(why.as_str())),

@@ -54,6 +54,7 @@ mod health;
 mod leadership;
 mod lineage;
 mod log;
+mod losses;
 mod membership;
 mod message;
 mod offline;
@@ -86,12 +87,13 @@ use self::change::Changes;
 use self::disk::{Deferred, Disk};
 use self::election::Ballot;
 use self::entry::{AUDIT_SESSION, Payload};
-use self::forks::Forks;
+use self::forks::{Forks, PROBE, PROBE_MASK, PROBE_REPLY};
 use self::goal::GoalState;
-use self::health::{BEHIND_REPORT, DIVERGENCE_REPORT, FORK_REPORT, Health};
+use self::health::{BEHIND_REPORT, DAMAGE_REPORT, DIVERGENCE_REPORT, FORK_REPORT, Health};
 use self::leadership::Leadership;
 use self::lineage::Lineage;
 use self::log::Log;
+use self::losses::Losses;
 pub(crate) use self::membership::Membership;
 use self::membership::Memberships;
 pub use self::message::{Append, Candidacy, Message};
@@ -145,6 +147,7 @@ pub struct Raft {
     stall: Stall,
     health: Health,
     forks: Forks,
+    losses: Losses,
     up: BTreeSet<MemberId>,
 
     proposals: Proposals,
@@ -271,6 +274,7 @@ impl Raft {
             stall: Stall::default(),
             health: Health::default(),
             forks: Forks::default(),
+            losses: Losses::default(),
             up: BTreeSet::new(),
             proposals,
             pending_reads: PendingReads::default(),
@@ -354,7 +358,10 @@ impl Raft {
     fn on_input_while_stopped(&mut self, input: LogInput<'_, Message>) {
         match input {
             LogInput::Recovered(recovered) => self.recover(recovered),
-            LogInput::Start => self.start(),
+            LogInput::Start => {
+                self.start();
+                self.update_loss();
+            }
             LogInput::MemberUp(id) => {
                 self.up.insert(id);
             }
@@ -417,7 +424,13 @@ impl Raft {
             Message::ForwardReply { session: DIVERGENCE_REPORT, next } => {
                 self.on_divergence_report(from, next);
             }
-            Message::ForwardReply { session: FORK_REPORT, next } => self.on_fork_report(from, next),
+            Message::ForwardReply { session: FORK_REPORT, next } => self.on_fork_report(from, Index(next)),
+            Message::ForwardReply { session: DAMAGE_REPORT, .. } => self.on_damage_report(from),
+            Message::ForwardReply { session, next }
+                if matches!(session & PROBE_MASK, PROBE | PROBE_REPLY) =>
+            {
+                self.on_probe(from, session, Term(next));
+            }
             Message::ForwardReply { session, next } => self.on_forward_reply(from, session, next),
             Message::Open { nonce } => self.on_open(from, nonce),
             Message::ReadIndex { id } => self.on_read_index(from, id),
@@ -462,6 +475,7 @@ impl Raft {
 
     fn member_up(&mut self, id: MemberId) {
         self.up.insert(id);
+        self.await_fork_report(id);
         self.greet(id);
         self.report_space_to(id);
         self.probe(id);
@@ -590,6 +604,14 @@ impl ReplicatedLog for Raft {
 
     fn is_excluded(&self) -> bool {
         self.differs()
+    }
+
+    fn loss(&self) -> Option<&str> {
+        self.losses.current.as_deref()
+    }
+
+    fn forked_members(&self) -> Vec<MemberId> {
+        self.forked().into_keys().collect()
     }
 
     fn wants_rows_before_stop(&self) -> bool {

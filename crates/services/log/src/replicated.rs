@@ -23,7 +23,8 @@
 //!   is complete.
 //! - The rows that the service gives to the log reflect exactly the records applied so far.
 //! - Once the service or the log has [halted](Agent::halted), neither gets any further input.
-//! - While the replica differs from its leader, the service gets no request and sends nothing.
+//! - While the replica differs from its leader or the log has lost data, the service gets no request and
+//!   sends nothing.
 //! - Commands whose first word is `log` go to the log, even if the service has a command of that name.
 
 mod audit;
@@ -44,7 +45,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ovid_agent::health::Vitals;
+use ovid_agent::health::{ProblemKind, Vitals};
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Commands, Epoch, Input, LogStatus, Outbox, Peer, Port, RangeScan, Recovered, Refusal, Request,
@@ -53,6 +54,7 @@ use ovid_agent::{
 
 use self::audit::Audits;
 use self::backlog::Backlog;
+pub use self::exclusion::refuse_request;
 pub use self::goal::Goal;
 use self::level::Level;
 pub use self::log::{Change, LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status};
@@ -311,6 +313,13 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
 
     fn vitals(&self, vitals: &mut Vitals) {
         self.service.vitals(vitals);
+        // The log's own report covers its trouble and its forks.
+        if let Some(why) = self.log.loss()
+            && self.log.status().trouble.is_none()
+            && self.log.forked_members().is_empty()
+        {
+            vitals.problem(ProblemKind::Agent, format!("serves nothing: {why}"));
+        }
     }
 
     fn set_process_vitals(&mut self, vitals: &Vitals) {
@@ -336,6 +345,7 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
         let status = self.log.status();
         let mut shown = commands::log_status(&status, &self.members);
         shown.feature_level = Some(self.level());
+        commands::add_outsiders(&mut shown, &self.log.forked_members(), &self.members);
         self.log.add_health(&mut shown);
         (status.role != MemberRole::Standby).then_some(shown)
     }
@@ -570,9 +580,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 let request = commands.will_answer();
                 return self.command(now, request, line, out);
             }
-            if self.log.is_excluded() {
+            if self.is_excluded() {
                 commands.take();
-                return out.reply(commands.will_answer(), format!("error failed {}", exclusion::EXCLUDED));
+                return out.reply(commands.will_answer(), format!("error failed {}", self.exclusion()));
             }
             if self.phase != Phase::Running {
                 self.counts.early += 1;

@@ -532,6 +532,11 @@ impl<A: Divisible> Agent for Shard<A> {
         self.service.take_result_digest()
     }
 
+    fn failure_response(&self, port: Port, request: &Self::Msg, why: &str) -> Option<Self::Msg> {
+        let ShardMessage::Service(request) = request else { return None };
+        self.service.failure_response(port, request, why).map(ShardMessage::Service)
+    }
+
     fn schema(&self) -> Option<String> {
         self.service.schema()
     }

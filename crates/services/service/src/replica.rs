@@ -357,6 +357,19 @@ impl<S: StateMachine> Agent for Replica<S> {
         self.is_disk_full = space.is_full;
     }
 
+    fn failure_response(&self, _: Port, request: &Message, why: &str) -> Option<Message> {
+        let error = |status| Response::error(status, why.to_owned());
+        match request {
+            Message::Batch(Batch { call, commands, .. }) => {
+                Some(Message::Replies { call: *call, responses: vec![error(504); commands.len()] })
+            }
+            Message::Query(query) => {
+                Some(Message::Answer { call: query.call, key: query.key.clone(), response: error(503) })
+            }
+            Message::Tick { .. } | Message::Replies { .. } | Message::Answer { .. } => None,
+        }
+    }
+
     fn state_digest(&self, from: &[u8]) -> Option<StateDigest> {
         Some(self.state.digest(from))
     }

@@ -57,7 +57,7 @@ pub use self::capacity::has_room_to_open;
 pub use self::error::StoreError;
 pub use self::files::{Folder, create_folder};
 pub use self::inspect::{Inspection, SegmentView, SlotView};
-pub use self::log_store::{LogStore, Opened};
+pub use self::log_store::{LogStore, Notice, Opened};
 pub use self::record::{RECORD_BYTES_MAX, encode, scan};
 pub use self::reserve::RESERVE;
 pub use self::stopped::StoppedStore;

@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 
 use ovid_agent::{Applied, Found, Index, Lsn, Read, Recovered, Write};
 
+pub use self::loss::Notice;
 use self::space::Space;
 use super::error::StoreError;
 use super::files::{Files, Folder};
@@ -54,6 +55,8 @@ pub struct LogStore<F: Files = Folder> {
     space: Space,
     /// The segments that superseded a part of their predecessor when the log was opened.
     superseding: Vec<u64>,
+    /// See [`OpenReport::unsynced_from`](crate::segments::OpenReport::unsynced_from).
+    unsynced_from: Option<Index>,
 }
 
 /// The result of opening a store.
@@ -128,6 +131,7 @@ impl<F: Files> LogStore<F> {
                 .filter(|it| it.what == FaultKind::Superseded)
                 .map(|it| it.segment)
                 .collect(),
+            unsynced_from: report.unsynced_from,
         };
         let state_lost = store.recover_state(report.new, report.torn_bytes > 0, &mut faults)?;
         store.reopen_damaged_rows(&mut faults)?;
@@ -220,6 +224,7 @@ impl<F: Files> LogStore<F> {
         } else if self.log.map().next() <= rows_end {
             let last = self.log.map().next().0 - 1;
             faults.push(format!("the log ends with entry {last}, but the rows extend to entry {rows_end}"));
+            self.unsynced_from = None;
             self.log.mark_unreported_loss()?;
             self.log.restart(Index(rows_end.0 + 1), self.log.installs(), true)?;
         }
@@ -248,6 +253,7 @@ impl<F: Files> LogStore<F> {
             terms: map.terms(),
             damaged: map.damaged().to_vec(),
             suspect: self.log.is_suspect(),
+            loss: None,
         })
     }
 
@@ -276,10 +282,10 @@ impl<F: Files> LogStore<F> {
                 "this server fetches the lost data from the other members automatically, and neither votes nor leads until then"
             }
             (false, true) => {
-                "no other server has this data, so the agent does not start: restore this folder from a backup, or move it away to start with an empty log"
+                "no other server has this data, so the agent serves nothing: restore this folder from a backup, or move it away and then accept the loss"
             }
             (false, false) => {
-                "no other server has this data, and the agent continues without it: restore this folder from a backup to recover it"
+                "no other server has this data: restore this folder from a backup, or accept the loss by deleting its file `lost`, if you have not done so yet"
             }
         };
         (!lost.is_empty()).then(|| format!("lost: {}; {remedy}", lost.join(", ")))

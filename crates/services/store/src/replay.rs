@@ -22,6 +22,7 @@ use std::{fmt, io};
 use ovid_agent::{Index, unknown_data};
 
 use super::item::{self, Decoded, Header, Item, ItemKind};
+use super::segments::{End, ZEROS_BETWEEN_ITEMS};
 use super::sparse_index::{Location, SparseIndex};
 
 /// A damaged region of a log.
@@ -126,6 +127,10 @@ pub(super) struct Replay {
     pub(super) faults: Vec<Fault>,
     /// The offset after the current segment's last frame.
     pub(super) frames_end: u64,
+    /// How far the log is recorded to be durable.
+    pub(super) durable_end: Option<End>,
+    /// The next index after the item that ends at `durable_end`, if that item is intact.
+    next_at_durable_end: Option<Index>,
     /// The number of the current segment, or 0 before the first one.
     segment: u64,
     /// Whether the expected sequence number is known.
@@ -217,6 +222,17 @@ impl Replay {
         Tail::Damaged
     }
 
+    /// After the replay, returns the first entry after the durable end, if unreadable or missing items follow
+    /// that end in the last segment, and the segment is not cut off.
+    pub(super) fn unsynced_from(&self) -> Option<Index> {
+        let end = self.durable_end.filter(|end| end.segment == self.segment)?;
+        let faults = self.faults.iter().filter(|fault| fault.segment == end.segment);
+        let mut later = faults.filter(|fault| fault.at_byte >= end.len).peekable();
+        later.peek()?;
+        let is_hole = later.all(|it| matches!(it.what, FaultKind::Unreadable | FaultKind::ItemsMissing(..)));
+        self.next_at_durable_end.filter(|_| is_hole)
+    }
+
     fn unreadable(&mut self, at_byte: u64, bytes: u64, torn: bool) {
         self.frames_lost += 1;
         let run = self.run.get_or_insert(Run { from_byte: at_byte, upto_byte: at_byte, frames: 0, torn });
@@ -261,6 +277,10 @@ impl Replay {
         }
         (self.seq, self.headers_lost, self.frames_lost) = (item.seq, 0, 0);
         self.take(location, item, header);
+        let ends = at_byte + bytes..=at_byte + bytes + ZEROS_BETWEEN_ITEMS;
+        if self.durable_end.is_some_and(|end| end.segment == self.segment && ends.contains(&end.len)) {
+            self.next_at_durable_end = Some(self.map.next());
+        }
     }
 
     /// Undoes the items that `header` supersedes. The entries that they have truncated count as lost.

@@ -16,8 +16,8 @@ use std::io;
 use bytes::Bytes;
 use ovid_agent::{Entry, Index};
 
-use self::durable::Durable;
-pub(super) use self::end::End;
+use self::durable::{Durable, Recorded};
+pub(super) use self::end::{End, ZEROS_BETWEEN_ITEMS};
 pub(super) use self::sizes::Sizes;
 use super::files::{Files, Folder};
 use super::frames::Frames;
@@ -68,6 +68,9 @@ pub(super) struct OpenReport {
     pub(super) torn_bytes: u64,
     /// The damage in the log.
     pub(super) faults: Vec<Fault>,
+    /// If there is damage after the recorded durable end, the first entry after that end. A power loss
+    /// leaves such damage when it stores the pages of an unsynced write out of order.
+    pub(super) unsynced_from: Option<Index>,
 }
 
 /// A failed file operation.
@@ -102,7 +105,10 @@ impl<F: Files> Segments<F> {
         sizes: Sizes,
         open: impl Fn(&F, &str) -> io::Result<F::File>,
     ) -> Result<(Self, OpenReport, Tail), FileError> {
+        let durable = durable::recorded(&files, &open).map_err(file_error("read", durable::NAME))?;
+        let durable_end = if let Recorded::At(end) = durable { Some(end) } else { None };
         let mut replay = Replay::default();
+        replay.durable_end = durable_end;
         let mut all = VecDeque::new();
         for number in numbers(names) {
             let name = name_of(number);
@@ -113,11 +119,11 @@ impl<F: Files> Segments<F> {
             all.push_back(Segment { number, file, used, synced: used, len, blocks_written: used });
         }
         let (segment, used, len) = all.back().map_or((0, 0, 0), |last| (last.number, last.used, last.len));
-        let durable = durable::recorded(&files, open).map_err(file_error("read", durable::NAME))?;
         let tail = End { segment, len }.finish(&mut replay, used, End::recorded(names), durable);
         let report = OpenReport {
             new: all.is_empty(),
             torn_bytes: if let Tail::Torn(bytes) = tail { bytes } else { 0 },
+            unsynced_from: replay.unsynced_from().filter(|_| names.iter().all(|name| name != UNREPORTED)),
             faults: std::mem::take(&mut replay.faults),
         };
         let Replay { map, seq, installs, version, state, suspect, state_unsure: unsure, .. } = replay;

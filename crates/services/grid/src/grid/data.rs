@@ -227,7 +227,7 @@ impl DataFolder {
     }
 
     /// Moves a log into this box's folder, along with any of its files in the old format. The log itself is
-    /// moved last, so that the next start can resume the move after a crash.
+    /// moved after those, so that the next start can resume the move after a crash.
     fn take(&self, log: &str, from: &Path) -> anyhow::Result<()> {
         if let Err(error) = Folder::open(&from.join(log)) {
             bail!(
@@ -240,7 +240,8 @@ impl DataFolder {
         let moved = || -> io::Result<()> {
             let former =
                 log.strip_suffix(".local").map(|id| [format!("{id}.log.taken"), format!("{id}.log")]);
-            for name in former.iter().flatten().map(String::as_str).chain([log]) {
+            let witness = format!("{log}.exists");
+            for name in former.iter().flatten().map(String::as_str).chain([log, &witness]) {
                 if from.join(name).exists() && !self.path.join(name).exists() {
                     fs::rename(from.join(name), self.path.join(name))?;
                 }

@@ -128,11 +128,7 @@ impl JetStream {
 
     /// Builds the error for a stream that has lost messages which a member has already applied.
     pub(super) fn data_loss(&self, what: &str) -> Problem {
-        Problem::Permanent(format!(
-            "the stream {} {what}: check \"servers\" and start all members; if the stream is lost, delete what is left of it \
-             and run `log alone <id>` on the member with the highest `applied`",
-            self.settings.stream
-        ))
+        Problem::Permanent(format!("the stream {} {what}: {LOSS_REMEDY}", self.settings.stream))
     }
 
     pub(super) fn stop_consumer(&mut self) {
@@ -216,10 +212,26 @@ impl JetStream {
         }
     }
 
+    /// A member whose folder has vanished may read the log from a stream, but must not start it anew.
+    fn check_folder(&self) -> Result<(), Problem> {
+        self.lost_folder().map_or(Ok(()), |loss| Err(Problem::Permanent(loss.to_owned())))
+    }
+
+    fn lost_folder(&self) -> Option<&str> {
+        self.disk.loss.as_deref().filter(|_| self.state.position == Index(0) && !self.reading.may_recreate)
+    }
+
+    /// The message with the remedy, if this member has nothing to serve or the stream has lost messages.
+    pub(super) fn known_loss(&self) -> Option<&str> {
+        let of_stream =
+            || self.lasting_problem().map(Problem::text).filter(|text| text.ends_with(LOSS_REMEDY));
+        self.lost_folder().or_else(of_stream)
+    }
+
     fn on_no_stream(&mut self) {
         let allowed = match self.furthest_position() {
             _ if self.reading.may_recreate => Ok(()),
-            Index(0) => self.check_log_with_peers(),
+            Index(0) => self.check_folder().and_then(|()| self.check_log_with_peers()),
             _ => Err(self.data_loss("was deleted")),
         };
         match allowed {
@@ -237,6 +249,11 @@ impl JetStream {
                     "ends with message {end}, but a member has applied {needed} messages"
                 )),
             );
+        }
+        if end == Index(0)
+            && let Err(problem) = self.check_folder()
+        {
+            return self.pause(problem);
         }
         if info.first.0 > position.0 + 1 {
             if self.fetch_gap(info.first) {
@@ -379,3 +396,5 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = api::IDLE_HEARTBEAT.saturating_mul(4);
 const MONITOR_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS_PER_SERVER: u32 = 5;
+const LOSS_REMEDY: &str = "check \"servers\" and start all members; if the stream is lost, delete what \
+                           is left of it and run `log alone <id>` on the member with the highest `applied`";

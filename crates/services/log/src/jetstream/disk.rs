@@ -24,6 +24,8 @@ pub(super) struct Disk {
     pub(super) first: Index,
     pub(super) stored: Index,
     pub(super) kept: Index,
+    /// What the host has said if this member's folder has vanished.
+    pub(super) loss: Option<String>,
     /// The writes that are needed to complete recovery. They are issued at startup.
     repairs: Vec<Write>,
     written: Lsn,
@@ -114,6 +116,7 @@ impl JetStream {
             stored: lost.map_or(*last, |from| Index(from.0 - 1)),
             kept: applied.index,
             compact_upto: applied.index,
+            loss: recovered.loss.clone(),
             repairs: mark.into_iter().chain(lost.map(|from| Write::Truncate { from })).collect(),
             ..Disk::default()
         };

@@ -11,6 +11,9 @@
 //! disk has lost its data, and does not participate until it is repaired (see [`repair`](super::repair)).
 //! Members with different log IDs ignore each other and log a warning.
 //!
+//! A member whose host knows that its folder has vanished says so in its handshake. It may join a log, but no
+//! member that sees this handshake bootstraps one (see [`losses`](super::losses)).
+//!
 //! **Guarantee.** No record is lost as long as fewer than half of the voters have lost their disks. A voter
 //! that has never been online counts as having lost its disk. If more disks are lost, a second log may be
 //! bootstrapped, and its members reject the members of the old log.
@@ -114,7 +117,11 @@ impl Raft {
     pub(super) fn greet(&mut self, member: MemberId) {
         let is_known = self.identity.own.begun || self.disk.has(self.state_lsn);
         if self.identity.checked && self.phase == Phase::Running && is_known && !self.hides_log_from(member) {
-            let own = self.identity.own.clone();
+            let mut own = self.identity.own.clone();
+            if !own.begun && self.losses.folder.is_some() {
+                // A log that has not begun has no founders, so earlier versions ignore this mark.
+                own.founders = vec![0];
+            }
             if own.begun && self.identity.greeted.get(&member).is_some_and(|theirs| !theirs.begun) {
                 self.invite(member, own.clone());
             }
@@ -148,8 +155,13 @@ impl Raft {
     /// Warns about missing members, first after a few seconds and then at growing intervals.
     fn warn_of_waiting(&mut self) {
         let greetings = self.identity.greetings;
+        if greetings < GREETINGS_BEFORE_WARNING || !greetings.is_power_of_two() {
+            return;
+        }
         let missing = self.missing_voters();
-        if greetings >= GREETINGS_BEFORE_WARNING && greetings.is_power_of_two() && !missing.is_empty() {
+        if let Some(loss) = self.lost_folder() {
+            self.warn(format!("the log serves nothing, because {loss}"));
+        } else if !missing.is_empty() {
             let names = self.names_of(&missing);
             let needed = if self.goal.is_some() { "all" } else { "most" };
             self.warn(format!(
@@ -165,6 +177,19 @@ impl Raft {
     fn names_of(&self, members: &BTreeSet<MemberId>) -> String {
         let names: Vec<String> = self.awaited().named(members).into_iter().map(|(_, name)| name).collect();
         names.join(", ")
+    }
+
+    /// Names the peers that have lost their folder and have not joined a log since, if there are any.
+    pub(super) fn peers_without_folder(&self) -> Option<String> {
+        let marked = self.identity.greeted.iter().filter(|(_, it)| !it.begun && !it.founders.is_empty());
+        let peers: BTreeSet<MemberId> = marked.map(|(id, _)| *id).collect();
+        (!peers.is_empty()).then(|| self.names_of(&peers))
+    }
+
+    /// Whether `peer` is known to have the same log as this member.
+    pub(super) fn shares_log_with(&self, peer: MemberId) -> bool {
+        let log = self.identity.own.log;
+        log != 0 && self.identity.greeted.get(&peer).is_some_and(|theirs| theirs.log == log)
     }
 
     /// Returns the members that bootstrap waits for.
@@ -183,7 +208,7 @@ impl Raft {
     fn bootstrap_if_ready(&mut self) {
         // Founders are identified by their disk IDs, so this member's disk ID must be durable first. This
         // function is called again once that write completes.
-        if !self.disk.has(self.state_lsn) {
+        if !self.disk.has(self.state_lsn) || self.lost_folder().is_some() {
             return;
         }
         let missing = self.missing_voters();
@@ -247,6 +272,7 @@ impl Raft {
         }
         let was_hidden = self.hides_log_from(from);
         self.identity.greeted.insert(from, theirs.clone());
+        self.forks.probed = None;
         match (self.identity.own.begun, theirs.begun) {
             (false, false) => self.bootstrap_if_ready(),
             // If the configuration determines the voters, this member joins only when `Message::Joining`
@@ -343,6 +369,7 @@ impl Raft {
             );
         }
         self.repair = None;
+        self.forget_forks();
         self.identity.own.log = self.new_id();
         self.identity.own.founders = vec![founder(self.id, self.identity.own.disk)];
         // No other member can lead in this term, because it belongs to a new log.

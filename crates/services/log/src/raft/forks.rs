@@ -14,12 +14,20 @@
 //!   candidate whose log ends in that leader's term. So the history that a majority has committed prevails.
 //! - From then on the member is *excluded*: it keeps its data, serves nothing, and reports the fork, until it
 //!   finds a leader with its own history or is elected itself.
+//! - Every member that hears of a fork serves nothing either (see [`losses`](super::losses)). It remembers the
+//!   report until its sender runs without repeating it, or is removed.
+//! - If the lost entries changed the voters, each history can have a leader that never addresses the other's
+//!   members. So a leader also *probes* the servers of its log that are not its members. It names a committed
+//!   entry, and a server that has committed another one at that index reports a fork. A server that has not
+//!   committed that far names its own last committed entry, and the leader probes that one if it differs.
 //!
 //! **Limit.** After a restart, a member knows only that its snapshot is committed. It truncates later entries
 //! as usual, because it cannot tell them from those of a leader that never reached a majority.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
+use ovid_agent::time::Time;
 use ovid_agent::{Index, Term};
 
 use super::Raft;
@@ -35,7 +43,27 @@ pub(super) struct Forks {
     refused: VecDeque<Term>,
     /// Whether this member has refused a leader, and has not found one with its own history since.
     pub(super) is_forked: bool,
+    /// The leaders whose probes contradict this member's history, and when they last did.
+    rivals: BTreeMap<MemberId, Time>,
+    /// The other servers that have reported a fork.
+    reports: BTreeMap<MemberId, Report>,
+    /// The term and the time of this member's last probes.
+    pub(super) probed: Option<(Term, Time)>,
 }
+
+#[derive(Debug)]
+struct Report {
+    /// The sender's commit index.
+    committed: Index,
+    at: Time,
+    is_from_member: bool,
+}
+
+/// The bits that mark a [`Message::ForwardReply`] as a probe or as its reply. The rest of its session number
+/// is an index, and it carries that entry's term. Earlier versions ignore unknown sessions.
+pub(super) const PROBE: u64 = 2 << 60;
+pub(super) const PROBE_REPLY: u64 = 3 << 60;
+pub(super) const PROBE_MASK: u64 = 15 << 60;
 
 impl Raft {
     /// Assumes that no disk is ever rolled back, to test that the checkers detect the resulting forks.
@@ -142,6 +170,7 @@ impl Raft {
                 "the leader {leader} lacks entry {index}, which this server has committed, so the group has \
                  lost committed entries: this server keeps them, and answers no request"
             )));
+            self.update_loss();
         }
     }
 
@@ -156,6 +185,99 @@ impl Raft {
     }
 }
 
+/// Forks between servers that do not replicate to each other, and the reports of all forks.
+impl Raft {
+    /// Whether this member has committed entries that some leader lacks.
+    pub(super) fn has_other_history(&self) -> bool {
+        self.forks.is_forked || !self.forks.rivals.is_empty()
+    }
+
+    /// Returns the commit index of each server that is known to have entries that some leader lacks.
+    pub(super) fn forked(&self) -> BTreeMap<MemberId, Index> {
+        let others = self.forks.reports.iter().map(|(id, report)| (*id, report.committed));
+        others.chain(self.has_other_history().then_some((self.id, self.committed))).collect()
+    }
+
+    pub(super) fn send_probes(&mut self) {
+        let is_recent = |(term, at): (Term, Time)| term == self.term && self.now.since(at) < PROBE_INTERVAL;
+        // A server reports a fork only while the probes keep coming.
+        let is_due = !self.forks.reports.is_empty() || !self.forks.probed.is_some_and(is_recent);
+        if !is_due || !self.forks.are_checked || !self.leads() || self.is_unready_leader() {
+            return;
+        }
+        self.forks.probed = Some((self.term, self.now));
+        for peer in self.up.clone() {
+            if !self.members.latest().contains(peer) && self.shares_log_with(peer) {
+                self.send_committed(peer, PROBE, self.committed);
+            }
+        }
+    }
+
+    fn send_committed(&mut self, to: MemberId, kind: u64, index: Index) {
+        if let Some(term) = self.committed_term(index).filter(|_| index > Index(0)) {
+            self.send(to, Message::ForwardReply { session: kind | index.0, next: term.0 });
+        }
+    }
+
+    /// Handles a probe or its reply, which says that `from` has committed an entry of `term`.
+    pub(super) fn on_probe(&mut self, from: MemberId, session: u64, term: Term) {
+        let (is_reply, index) = (session & PROBE_MASK == PROBE_REPLY, Index(session & !PROBE_MASK));
+        if !self.shares_log_with(from) {
+            return;
+        }
+        if index > self.committed {
+            if !is_reply {
+                self.send_committed(from, PROBE_REPLY, self.committed);
+            }
+        } else if self.committed_term(index).is_some_and(|own| own != term) {
+            if is_reply {
+                self.send_committed(from, PROBE, index);
+            } else if self.forks.rivals.insert(from, self.now).is_none() {
+                self.out.push(LogOutput::Warning(format!(
+                    "a leader with other voters lacks entry {index}, which this server has committed, so the \
+                     group has lost committed entries: this server keeps them, and answers no request"
+                )));
+                self.update_loss();
+            }
+        }
+    }
+
+    pub(super) fn on_fork_report(&mut self, from: MemberId, committed: Index) {
+        let is_from_member = self.members.latest().contains(from);
+        if is_from_member || self.shares_log_with(from) {
+            self.forks.reports.insert(from, Report { committed, at: self.now, is_from_member });
+            self.update_loss();
+        }
+    }
+
+    /// Gives a server that is reachable again the time to repeat what it has said about a fork.
+    pub(super) fn await_fork_report(&mut self, peer: MemberId) {
+        let report = self.forks.reports.get_mut(&peer).map(|report| &mut report.at);
+        for at in report.into_iter().chain(self.forks.rivals.get_mut(&peer)) {
+            *at = self.now;
+        }
+    }
+
+    /// The silence of a server that is down proves nothing, because it still has its data.
+    pub(super) fn expire_forks(&mut self) {
+        let mut forks = std::mem::take(&mut self.forks);
+        let lasts = |peer: &MemberId, at: Time| !self.up.contains(peer) || self.is_fresh(at);
+        forks.rivals.retain(|peer, at| lasts(peer, *at));
+        forks.reports.retain(|peer, report| {
+            lasts(peer, report.at) && (!report.is_from_member || self.members.latest().contains(*peer))
+        });
+        self.forks = forks;
+    }
+
+    /// Called when the operator has chosen this member's history.
+    pub(super) fn forget_forks(&mut self) {
+        self.forks.rivals.clear();
+        self.forks.reports.clear();
+    }
+}
+
+/// A leader probes when it takes office and when a server appears. The repetition covers lost messages.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Two leaders share a term with a probability of one in this number, and only after a rollback.
 const TERMS_PER_ELECTION: u64 = Term::PER_ELECTION;
 const REFUSED_TERMS_MAX: usize = 16;

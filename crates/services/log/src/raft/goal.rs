@@ -123,7 +123,7 @@ impl Raft {
     }
 
     pub(super) fn on_leave_reply(&mut self, term: Term, committed: Index) {
-        let is_needed = self.forks.is_forked || !self.log.is_no_newer_than(committed, term);
+        let is_needed = self.has_other_history() || !self.log.is_no_newer_than(committed, term);
         if self.should_stand_by() && !self.stands_by() && !is_needed {
             self.fail("this server has left the log".to_owned());
             self.out.push(LogOutput::Left);

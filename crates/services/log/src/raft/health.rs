@@ -16,11 +16,12 @@ use super::progress::Progress;
 use crate::replicated::MemberId;
 
 /// The session numbers that mark a [`Message::ForwardReply`] as a report. It carries the ID of a member that
-/// is behind, the record at which the sender has diverged, or the commit index of a sender whose history has
-/// forked. Earlier versions ignore unknown sessions.
+/// is behind, the record at which the sender has diverged, the commit index of a sender whose history has
+/// forked, or nothing if the sender waits for a repair. Earlier versions ignore unknown sessions.
 pub(super) const BEHIND_REPORT: u64 = u64::MAX;
 pub(super) const DIVERGENCE_REPORT: u64 = u64::MAX - 1;
 pub(super) const FORK_REPORT: u64 = u64::MAX - 2;
+pub(super) const DAMAGE_REPORT: u64 = u64::MAX - 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Health {
@@ -31,8 +32,6 @@ pub(super) struct Health {
     /// The first record at which each member has diverged, and when the member last said so.
     diverged: BTreeMap<MemberId, (u64, Time)>,
     pub(super) own_divergence: Option<Index>,
-    /// The commit index of each member whose history has forked, and when the member last said so.
-    forked: BTreeMap<MemberId, (u64, Time)>,
     report_at: Time,
 }
 
@@ -45,19 +44,25 @@ impl Raft {
         self.health.waiting = is_waiting.then(|| unchanged.unwrap_or((applied, self.now)));
         if self.now >= self.health.report_at {
             self.health.report_at = self.now + REPORT_INTERVAL;
+            self.expire_forks();
             self.send_reports();
+            self.send_probes();
+            self.update_loss();
+        } else if self.losses.current.is_some() {
+            self.update_loss();
         }
     }
 
     fn send_reports(&mut self) {
+        let damage = self.is_repair_overdue().then_some((DAMAGE_REPORT, 0));
         for progress in self.leadership.iter_mut().flat_map(|leadership| leadership.progress.values_mut()) {
             progress.note_if_current(self.committed);
         }
         let all = self.leadership.iter().flat_map(|leadership| &leadership.progress);
         let behind = all.filter(|(_, progress)| self.lags(progress)).map(|(id, _)| (BEHIND_REPORT, id.0));
         let divergence = self.health.own_divergence.map(|record| (DIVERGENCE_REPORT, record.0));
-        let fork = self.forks.is_forked.then_some((FORK_REPORT, self.committed.0));
-        for (session, next) in behind.chain(divergence).chain(fork).collect::<Vec<_>>() {
+        let fork = self.has_other_history().then_some((FORK_REPORT, self.committed.0));
+        for (session, next) in behind.chain(divergence).chain(fork).chain(damage).collect::<Vec<_>>() {
             for member in self.up.clone() {
                 self.send(member, Message::ForwardReply { session, next });
             }
@@ -75,7 +80,7 @@ impl Raft {
     }
 
     /// How long a lack of progress is normal.
-    fn patience(&self) -> Duration {
+    pub(super) fn patience(&self) -> Duration {
         PATIENCE_MIN.max(self.options.election * 4)
     }
 
@@ -95,14 +100,19 @@ impl Raft {
         }
     }
 
-    pub(super) fn on_fork_report(&mut self, from: MemberId, committed: u64) {
+    pub(super) fn on_damage_report(&mut self, from: MemberId) {
         if self.members.latest().contains(from) {
-            self.health.forked.insert(from, (committed, self.now));
+            self.losses.damaged.insert(from, self.now);
         }
     }
 
+    /// Whether a report that has arrived at `at` is too recent for its repetition to be overdue.
+    pub(super) fn is_fresh(&self, at: Time) -> bool {
+        self.now.since(at) < REPORT_INTERVAL * 2 + self.options.election * 2
+    }
+
     pub(super) fn describe_health(&self, status: &mut LogStatus) {
-        let is_fresh = |at: &Time| self.now.since(*at) < REPORT_INTERVAL * 2 + self.options.election * 2;
+        let (is_fresh, forked) = (|at: &Time| self.is_fresh(*at), self.forked());
         status.stalled =
             self.health.waiting.is_some_and(|(_, since)| self.now.since(since) > self.patience());
         for member in &mut status.members {
@@ -117,14 +127,11 @@ impl Raft {
                 self.health.diverged.get(&id).filter(|(_, at)| is_fresh(at)).map(|(record, _)| *record);
             let own = self.health.own_divergence.filter(|_| id == self.id);
             member.diverged_at = own.map(|record| record.0).or(reported);
-            member.lost_entries_upto = match self.health.forked.get(&id) {
-                Some((committed, at)) => is_fresh(at).then_some(*committed),
-                None => (id == self.id && self.forks.is_forked).then_some(self.committed.0),
-            };
+            member.lost_entries_upto = forked.get(&id).map(|committed| committed.0);
         }
         let counts = |id: MemberId| {
             let member = status.members.iter().find(|member| MemberId::of(&member.name) == id);
-            let is_intact = id != self.id || self.repair.is_none();
+            let is_intact = self.losses.current.is_none() && (id != self.id || self.repair.is_none());
             let is_fit = |it: &LogMember| it.reachable && !it.behind && !it.disk_full && !it.differs();
             is_intact && member.is_some_and(is_fit)
         };

@@ -73,6 +73,7 @@ impl Raft {
             || plan.restore_service
             || recovered.suspect;
         self.identity.own = state.founding.unwrap_or(Founding { begun: is_old, ..Founding::default() });
+        self.losses.folder.clone_from(&recovered.loss);
         self.examine_members(&state.members, meta_members, &mut plan);
         plan.is_old = is_old && !self.identity.is_waiting();
         if recovered.suspect {

@@ -37,7 +37,7 @@ pub(super) struct Repair {
     /// Whether the membership was lost and has to be learnt from the leader.
     pub(super) members_lost: bool,
     /// Whether entries are missing between the snapshot and the log.
-    has_gap: bool,
+    pub(super) has_gap: bool,
     /// The index up to which the log must be recovered, or `None` until the leader has replied.
     target: Option<Index>,
 }
@@ -47,13 +47,6 @@ impl Raft {
     pub(super) fn begin_repair(&mut self, members_lost: bool, has_gap: bool) {
         self.counters.repairs += 1;
         self.repair = Some(Repair { nonce: self.rng.number(), members_lost, has_gap, target: None });
-    }
-
-    /// Whether a repair keeps this member from continuing alone. Nobody can repair a sole voter, so its
-    /// operator may accept the loss, if what remains is a prefix of the history.
-    pub(super) fn needs_others_for_repair(&self) -> bool {
-        let is_sole_voter = self.members.latest().has_quorum(|id| id == self.id);
-        self.repair.as_ref().is_some_and(|repair| repair.has_gap || !is_sole_voter)
     }
 
     /// Called if this log lacks the leader's entry `missing`. Starts a repair if this member has acknowledged

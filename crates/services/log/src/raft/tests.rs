@@ -6,6 +6,7 @@ mod clients;
 mod elections;
 mod forks;
 mod health;
+mod losses;
 mod membership;
 mod messages;
 mod random;

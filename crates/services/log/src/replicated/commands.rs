@@ -146,6 +146,18 @@ pub(super) fn log_status(status: &Status, members: &Members) -> LogStatus {
     shown
 }
 
+/// Lists those of `servers` that are no members of the log, so that the health report can name them.
+pub(super) fn add_outsiders(shown: &mut LogStatus, servers: &[MemberId], members: &Members) {
+    for (id, name) in servers.iter().filter_map(|id| Some((*id, members.name(*id)?))) {
+        if shown.members.iter().all(|member| member.name != name) {
+            let mut outsider = LogMember::default();
+            name.clone_into(&mut outsider.name);
+            outsider.reachable = id == members.own_id() || members.is_up(id);
+            shown.members.push(outsider);
+        }
+    }
+}
+
 /// Returns a member's name, or its ID if the name is unknown.
 fn name(status: &Status, member: MemberId) -> String {
     let mut all = status.voters.iter().chain(&status.learners);

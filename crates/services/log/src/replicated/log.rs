@@ -89,6 +89,19 @@ pub trait ReplicatedLog {
         false
     }
 
+    /// If the log has lost data that only its operator can restore or give up, a message with the remedy. The
+    /// replica then answers no request.
+    #[doc(hidden)]
+    fn loss(&self) -> Option<&str> {
+        None
+    }
+
+    /// The servers that have committed entries which a leader lacks. They need not be members.
+    #[doc(hidden)]
+    fn forked_members(&self) -> Vec<MemberId> {
+        Vec::new()
+    }
+
     /// Whether the log wants [`LogInput::StoreRows`] before its server stops. The rows are the only proof on
     /// the disk that entries are committed.
     #[doc(hidden)]

@@ -148,6 +148,11 @@ impl Members {
         self.peer(member).and_then(|peer| self.known.get(&peer)).is_some_and(|known| known.up)
     }
 
+    /// Returns the name of this server, or of a server from which a `Hello` has arrived.
+    pub(super) fn name(&self, member: MemberId) -> Option<&str> {
+        self.names.iter().map(String::as_str).find(|name| MemberId::of(name) == member)
+    }
+
     /// Whether `name` is the name of this server, or of a server from which a `Hello` has arrived.
     pub(super) fn knows(&self, name: &str) -> bool {
         self.names.contains(name)

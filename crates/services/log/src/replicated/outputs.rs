@@ -218,7 +218,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         if !self.accepts(&input) || self.halted().is_some() {
             return;
         }
-        if self.log.is_excluded() && Self::refuse_request(&input, out) {
+        if self.is_excluded() && self.turn_away(&input, out) {
             return;
         }
         let level = self.level();
@@ -233,7 +233,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     }
 
     pub(super) fn execute_service_outputs(&mut self, out: &mut Outbox<<Self as Agent>::Msg>) {
-        let is_excluded = self.log.is_excluded();
+        let is_excluded = self.is_excluded();
         for output in self.service_out.drain() {
             match output {
                 Output::Propose { record } if record.starts_with(level::MARK) => {

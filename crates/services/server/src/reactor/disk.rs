@@ -100,12 +100,13 @@ pub(super) enum Response {
         log: LogId,
         space: DiskSpace,
     },
-    /// The file that lists an unreplicated log's losses, or `None` once the operator has deleted it.
+    /// The file that lists the losses with which an unreplicated log continues, or `None` once the operator
+    /// has deleted it.
     Loss {
         log: LogId,
         notice: Option<PathBuf>,
     },
-    /// The log has failed, and it is time to open it again.
+    /// The log has failed or its loss has been accepted, and it is time to open it again.
     MayReopen {
         log: LogId,
     },

@@ -114,6 +114,17 @@ impl HostedAgents {
         self.agents.insert(peer, hosted);
     }
 
+    /// Replaces an agent with one that is made from it.
+    pub(super) fn wrap(
+        &mut self,
+        peer: Peer,
+        wrap: impl FnOnce(Box<dyn ErasedAgent>) -> Box<dyn ErasedAgent>,
+    ) {
+        if let Some(hosted) = self.agents.remove(&peer) {
+            self.agents.insert(peer, Hosted { agent: wrap(hosted.agent), ..hosted });
+        }
+    }
+
     /// Removes an agent and its queued inputs. Also drops its queued messages to others, which would
     /// otherwise arrive after its `LinkDown`. Returns the commands that it has not answered.
     pub(super) fn remove(&mut self, peer: Peer) -> SortedSet<Request> {

@@ -20,6 +20,7 @@ mod jetstream;
 mod lab;
 mod local_log;
 mod logs;
+mod loss;
 mod messages;
 mod metrics;
 mod network;

@@ -162,7 +162,8 @@ impl Forks {
         // A follower knows only its own progress.
         let itself = own.members.iter().find(|member| member.stored.is_some()).map(|member| &member.name);
         let name = if own.role == "leader" { own.leader.as_ref() } else { itself };
-        let is_member = led.members.iter().any(|member| Some(&member.name) == name);
+        // A report also lists the servers of other histories, which need not be members.
+        let is_member = led.members.iter().any(|it| Some(&it.name) == name && (it.votes || !it.differs()));
         let Some(name) = name.filter(|_| is_member || own.leader.is_some()) else { return Ok(()) };
         let is_named = |status: &LogStatus| {
             let mut problems =
@@ -173,7 +174,9 @@ impl Forks {
             true if is_member && (own.leader != led.leader || own.role == "repairing") => {
                 "has the leader's history, but does not follow it"
             }
-            false if own.trouble.is_none() => "has another history than the leader, but has not stopped",
+            false if own.trouble.is_none() && !is_named(own) => {
+                "has another history than the leader, but has not stopped"
+            }
             false if !is_named(own) || !is_named(led) => "has lost entries that are not reported",
             _ => return Ok(()),
         };

@@ -144,6 +144,7 @@ impl Contents {
             terms,
             damaged,
             suspect: self.suspect,
+            loss: None,
         }
     }
 

@@ -72,4 +72,4 @@ impl End {
 
 const PREFIX: &str = "end-";
 /// A short segment that ends with more zeros than this has lost only unused space.
-const ZEROS_BETWEEN_ITEMS: u64 = 2;
+pub(crate) const ZEROS_BETWEEN_ITEMS: u64 = 2;

@@ -156,6 +156,7 @@ impl Quorum {
         is_pretty: bool,
     ) -> Result<(), HttpResponse> {
         let (caller, respond) = (Caller::Http(exchange), Continuation::Respond { is_raw: false, is_pretty });
+        self.check_history(&call)?;
         let then = match call {
             Call::Respond(response) => return Err(response),
             Call::Change(change) => return self.start_change(now, exchange, &change),
@@ -206,6 +207,18 @@ impl Quorum {
         };
         self.pending.insert(exchange, (then, requester));
         Ok(())
+    }
+
+    /// A daemon that has seen writes which the group has lost serves no keys, but can restore a backup.
+    fn check_history(&self, call: &Call) -> Result<(), HttpResponse> {
+        let is_remedy = matches!(
+            call,
+            Call::Respond(_)
+                | Call::Change(_)
+                | Call::Command(Command::Stage { .. } | Command::Restore { .. })
+        );
+        let loss = self.replacement().or_else(|| self.witness.problem());
+        loss.filter(|_| !is_remedy).map_or(Ok(()), |why| Err(error(500, why)))
     }
 
     fn admit(&self, now: Time, is_stale: bool, consequence: &str) -> Result<(), HttpResponse> {

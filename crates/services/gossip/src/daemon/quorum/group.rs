@@ -165,19 +165,13 @@ impl Group {
         causes.join("; ")
     }
 
-    /// Whether this daemon waits for a repair of its log that no other voter can give.
-    pub(super) fn is_damaged_sole_voter(&self) -> bool {
-        let Some((name, Some(own))) = self.peers.get(&LOCAL) else { return false };
-        let is_repairing = !own.has_state && own.problems.iter().any(|it| it.kind == ProblemKind::Voter);
-        is_repairing && own.voters().eq([name])
+    /// What the first voter whose log serves nothing has lost.
+    fn loss(&self) -> Option<String> {
+        self.statuses()
+            .find_map(|(_, name, status)| Some(format!("{name} serves nothing: {}", status.loss.as_ref()?)))
     }
 
     fn trouble_of_group(&self) -> String {
-        if self.is_damaged_sole_voter() {
-            return "the only voter has lost a part of its log; restore its data folder from a copy, or see \
-                    `ovid gossip voters recover --help`"
-                .to_owned();
-        }
         if self.is_split() {
             let of_log = |log: &Option<u64>| {
                 list(
@@ -199,7 +193,7 @@ impl Group {
             return disagreement;
         }
         if !self.statuses().any(|(.., status)| status.has_state) {
-            return self.trouble_without_state();
+            return self.loss().unwrap_or_else(|| self.trouble_without_state());
         }
         let down = self.voters().filter(|name| self.is_down(name));
         let empty = self.voters().filter(|name| self.is_empty(name));

@@ -107,6 +107,9 @@ pub(crate) struct Status {
     pub(crate) trouble: Option<String>,
     /// Whether the candidate has a copy of the store that differs from its leader's.
     pub(crate) is_excluded: bool,
+    /// What the candidate's log has lost, with the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) loss: Option<String>,
     /// The health report of the log, as far as this candidate knows it.
     pub(crate) problems: Vec<Problem>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

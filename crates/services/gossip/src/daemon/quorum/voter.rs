@@ -177,6 +177,7 @@ impl Voter {
             ..Options::default()
         };
         let raft = Raft::new(options, &self.name, voters, self.life).with_identity();
+        let raft = raft.with_recovery_command("ovid gossip voters recover --accept-data-loss");
         let identity = Identity { name: self.name.clone(), life: self.life, greets: None };
         self.member = Some(Box::new(Replicated::new(raft, replica, identity)));
         self.pass(now, Input::Recovered { recovered: &recovered });
@@ -357,6 +358,7 @@ impl Voter {
             seats: seats.collect(),
             trouble: log.trouble,
             is_excluded: member.log().is_excluded(),
+            loss: member.log().loss().map(str::to_owned),
             problems,
             warnings: Vec::new(),
             failure_tolerance,

@@ -113,7 +113,11 @@ fn migrate(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
         "the records of {from} cannot move to JetStream: move that folder away to start without them"
     );
     // The local log stays locked until it is renamed.
-    let Opened { mut store, recovered, .. } = LogStore::open_importing_old_log(&source.path, &source.former)?;
+    let (Opened { mut store, recovered, .. }, _) = LogStore::open_unreplicated(&source.path, &source.former)?;
+    if let Some(loss) = &recovered.loss {
+        bail!("cannot migrate {from} to {to} because {loss}");
+    }
+    LogStore::forget(&source.path).with_context(|| format!("cannot migrate {from} to {to}"))?;
     if !entry.is_replicated() {
         return rename(&source.path, &target);
     }

@@ -13,6 +13,7 @@ pub(in crate::raft) struct Image {
     pub(in crate::raft) damaged: BTreeSet<Index>,
     pub(in crate::raft) rows: BTreeMap<Bytes, Bytes>,
     pub(in crate::raft) applied: Applied,
+    pub(in crate::raft) loss: Option<String>,
     received: BTreeMap<Bytes, Bytes>,
 }
 
@@ -69,7 +70,17 @@ impl Image {
         let damaged = self.damaged.iter().map(|index| (*index, *index)).collect();
         let state = self.state.clone().filter(|_| !self.state_lost);
         let (state_lost, applied) = (self.state_lost, self.applied.clone());
-        Recovered { state, state_lost, applied, first, last, terms, damaged, suspect: false }
+        Recovered {
+            state,
+            state_lost,
+            applied,
+            first,
+            last,
+            terms,
+            damaged,
+            suspect: false,
+            loss: self.loss.clone(),
+        }
     }
 
     pub(super) fn read(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {

@@ -61,6 +61,7 @@ fn the_member_with_the_lost_entries_keeps_them_serves_nothing_and_is_named() {
             let last = cluster.status("a").committed;
             let problem = format!("a has committed entries that its group has lost, up to entry {last},");
             for name in ["a", "b", "c"] {
+                assert!(cluster.raft_of(name).loss().is_some(), "{name} still serves");
                 let (tolerance, problems) = health(&cluster, name);
                 assert!(
                     tolerance == 0 && problems.len() == 1 && problems[0].starts_with(&problem),

@@ -1,7 +1,7 @@
 //! The logs of one disk thread. The thread executes all queued requests and then syncs each log once (group
 //! commit).
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError};
@@ -9,7 +9,7 @@ use log::{error, info, warn};
 use mio::Waker;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::{Read, Write};
-use ovid_store::{LogStore, Opened, StoreError};
+use ovid_store::{LogStore, Notice, Opened, StoreError};
 
 use super::pulse::Pulse;
 use super::space::{CHECK_INTERVAL, SpaceWatch};
@@ -22,8 +22,9 @@ pub(super) struct Logs {
     /// Logs that were written since they were last synced.
     unsynced: SortedSet<LogId>,
     space: SpaceWatch,
-    /// The notices of losses that the operator has not accepted yet.
-    notices: SortedMap<LogId, PathBuf>,
+    /// The notices of losses that the operator has not accepted yet, and whether each log is
+    /// replicated.
+    notices: SortedMap<LogId, (Notice, bool)>,
 }
 
 impl Logs {
@@ -72,10 +73,21 @@ impl Logs {
     }
 
     fn watch_notices(&mut self, responses: &mut Vec<Response>) {
-        self.notices.retain(|&log, notice| {
-            let remains = self.open.contains_key(&log) && notice.try_exists().unwrap_or(true);
-            responses.extend((!remains).then_some(Response::Loss { log, notice: None }));
-            remains
+        self.notices.retain(|&log, (notice, is_replicated)| {
+            let Some(store) = self.open.get_mut(&log) else { return false };
+            if *is_replicated && store.withdraw_notice() {
+                return false;
+            }
+            if notice.path.try_exists().unwrap_or(true) {
+                return true;
+            }
+            responses.push(match store.check_files() {
+                // The notice has vanished with its folder, which accepts nothing.
+                Err(error) => Response::Failed { log, why: error.to_string() },
+                Ok(()) if notice.is_blocking => Response::MayReopen { log },
+                Ok(()) => Response::Loss { log, notice: None },
+            });
+            false
         });
     }
 
@@ -109,8 +121,8 @@ impl Logs {
                 Request::Read { log, read } => self.read(log, &read, &mut responses),
                 Request::Open { log, path, former } => {
                     let opened = self.open(log, &path, former.as_deref());
-                    if let Some(notice) = self.notices.get(&log) {
-                        responses.push(Response::Loss { log, notice: Some(notice.clone()) });
+                    if let Some((Notice { path, is_blocking: false }, _)) = self.notices.get(&log) {
+                        responses.push(Response::Loss { log, notice: Some(path.clone()) });
                     }
                     responses.push(opened);
                 }
@@ -194,14 +206,12 @@ impl Logs {
 
     fn open(&mut self, log: LogId, path: &Path, former: Option<&Path>) -> Response {
         let opened = match former {
-            Some(former) => LogStore::open_unreplicated(path, former).map(|(opened, notice)| {
-                self.notices.extend(notice.map(|notice| (log, notice)));
-                opened
-            }),
-            None => LogStore::open(path),
+            Some(former) => LogStore::open_unreplicated(path, former),
+            None => LogStore::open_replicated(path),
         };
         match opened {
-            Ok(Opened { store, recovered, torn_bytes, faults }) => {
+            Ok((Opened { store, recovered, torn_bytes, faults }, notice)) => {
+                self.notices.extend(notice.map(|notice| (log, (notice, former.is_none()))));
                 let (first, last) = (recovered.first, recovered.last);
                 info!(
                     "disk: opened path={} first={first} last={last} torn_bytes={torn_bytes}",

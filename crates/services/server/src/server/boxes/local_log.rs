@@ -11,8 +11,8 @@
 //! - The agent receives a new record once that record and all earlier ones are durable.
 //! - A snapshot covers exactly the records that the agent had received before it was taken. Once its rows are
 //!   durable, those records may be compacted away.
-//! - Damaged records are skipped. If records are missing from both the log and the rows, the log fails to
-//!   open.
+//! - Damaged records are skipped once the operator has accepted their loss. Until then the log fails to
+//!   open, as it does if the rows are lost together with the records that had produced them.
 
 use std::collections::VecDeque;
 
@@ -102,6 +102,9 @@ impl LocalLog {
         keeps_rows: bool,
         out: &mut Outputs,
     ) -> Result<bool, String> {
+        if let Some(loss) = &recovered.loss {
+            return Err(loss.clone());
+        }
         let covered = if keeps_rows { recovered.applied.index } else { Index(0) };
         let (from, first) = (Index(covered.0 + 1), recovered.first);
         if first > from && !keeps_rows {
@@ -109,8 +112,8 @@ impl LocalLog {
                 "its log begins with record {first}: the state of the earlier records is {}",
                 match recovered.applied.index {
                     Index(0) =>
-                        "lost; restore its folder from a copy, or move the folder away to start with an \
-                         empty log",
+                        "lost; restore its folder from a copy, or move the folder away and then accept the \
+                         loss",
                     _ => "in snapshot rows, but this agent is not configured to keep rows",
                 }
             ));
@@ -118,7 +121,7 @@ impl LocalLog {
         if first > from {
             return Err(format!(
                 "the rows up to record {} are lost, and its log begins with record {first}: restore its folder from a copy, or move the \
-                 folder away to start with an empty log",
+                 folder away and then accept the loss",
                 first.0 - 1
             ));
         }

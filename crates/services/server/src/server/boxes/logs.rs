@@ -56,7 +56,7 @@ pub(super) struct Logs {
     by_agent: SortedMap<Peer, Log>,
     /// The latest disk space report for each agent's log.
     pub(super) space: SortedMap<Peer, DiskSpace>,
-    /// The file that lists what an agent's log has lost, until the operator accepts the loss.
+    /// The file that lists the losses with which an agent's log continues, until the operator deletes it.
     pub(super) loss_notices: SortedMap<Peer, PathBuf>,
     pub(super) snapshots: SortedMap<LogId, super::stores::Snapshot>,
     ids_used: u64,

@@ -55,7 +55,7 @@ impl Core<BoxRole> {
         match local.recovered(recovered, keeps_rows, &mut self.outputs) {
             Ok(true) => self.deliver_before_start(agent, StartInput::Start, now),
             Ok(false) => {}
-            Err(why) => self.log_failed(log, &why),
+            Err(why) => self.refuse_clients(agent, &why),
         }
     }
 

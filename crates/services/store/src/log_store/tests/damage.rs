@@ -461,6 +461,38 @@ fn a_second_lost_end_gets_a_notice_wherever_the_recovery_crashes() {
     }
 }
 
+/// Whether the log has a notice, and if so, whether it must wait for its operator.
+fn blocks(files: &Memory) -> Option<bool> {
+    let Opened { store, recovered, .. } = open(files).expect("opened");
+    store.note_losses(&recovered).expect("noted").map(|notice| notice.is_blocking)
+}
+
+#[test]
+fn only_the_loss_of_durable_records_blocks_a_log() {
+    let mut notices = 0;
+    for call in 1..12 {
+        let (files, mut store) = filled(2, 30);
+        store.secure_end().expect("synced");
+        (3..=5).for_each(|index| append(&mut store, index, 30));
+        files.fail_at(call, true);
+        let _ = store.sync();
+        for seed in 0..20 {
+            let found = blocks(&files.restart(Loss::Holes, seed));
+            assert_ne!(found, Some(true), "a power loss alone, at call {call} with seed {seed}");
+            notices += usize::from(found.is_some());
+        }
+    }
+    assert!(notices > 0);
+    let (files, _) = filled(2, 30);
+    cut_last_item(&files);
+    assert_eq!([blocks(&files), blocks(&files)], [Some(true); 2]);
+    // The notice as 0.7.0 wrote it before it continued.
+    files.damage("lost", |bytes| {
+        drop(bytes.drain(..=bytes.iter().position(|it| *it == b'\n').expect("a line")));
+    });
+    assert_eq!(blocks(&files), Some(false));
+}
+
 #[test]
 fn a_log_that_an_earlier_version_has_left_suspect_gets_no_notice() {
     let (files, mut store) = filled(2, 30);

@@ -136,8 +136,10 @@ impl Quorum {
                 return Err(error(409, format!("the group needs no recovery: {leader} is its leader")));
             }
             (Change::Recover, None)
-                if self.group.own_status().is_some_and(|own| own.has_state || own.is_excluded)
-                    || self.group.is_damaged_sole_voter() =>
+                if self
+                    .group
+                    .own_status()
+                    .is_some_and(|own| own.has_state || own.is_excluded || own.loss.is_some()) =>
             {
                 LOCAL
             }

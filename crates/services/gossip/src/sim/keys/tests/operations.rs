@@ -85,7 +85,8 @@ fn a_group_that_replaces_another_is_reported_until_a_backup_is_restored() {
     (0..3).for_each(|host| site.world.crash(Peer(host)));
     (0..3).for_each(|host| site.wipe(host));
     site.wait(20_000);
-    assert_eq!(site.ask(3, "GET", "/v1/kv/a", "").0, 404);
+    let (status, why) = site.ask(3, "GET", "/v1/kv/a", "");
+    assert!(status == 500 && why.contains("to accept the loss, restart this daemon"), "{why}");
     assert!(site.get(3, "/api/problems").contains("formed a new group"));
     assert_eq!(site.ask(3, "POST", "/api/restore?id=1&part=0", &backup).0, 200);
     assert_eq!(site.ask(3, "POST", "/api/restore?id=1&parts=1", "").0, 200);
@@ -240,32 +241,36 @@ fn requests_are_read_as_consul_reads_them() {
 }
 
 /// Host 0 grants a lock with host 1, whose data folder then goes back to an earlier copy. Hosts 1 and 2 grant
-/// the lock again before host 0 returns. Returns the two sessions.
-fn forked() -> (Site, [String; 2]) {
+/// the lock again, and set `later`, before host 0 returns. Returns the second session.
+fn forked() -> (Site, String) {
     let mut site = Site::new(3, 3, 3);
     let copy = site.world.durable(Peer(1)).unwrap().clone();
     site.world.crash(Peer(2));
     site.world.crash(Peer(0));
     site.start(0);
     site.wait(6000);
-    let first = site.lock(0, r#"{"NodeChecks": []}"#);
+    site.lock(0, r#"{"NodeChecks": []}"#);
     site.world.crash(Peer(0));
     site.world.crash(Peer(1));
     site.world.roll_back(Peer(1), copy);
     (1..3).for_each(|host| site.start(host));
     site.wait(6000);
     let second = site.lock(1, r#"{"NodeChecks": []}"#);
+    assert_eq!(site.put(1, "/v1/kv/later"), 200);
     site.start(0);
     site.wait(15_000);
-    (site, [first, second])
+    (site, second)
 }
 
 #[test]
-fn a_fork_leaves_one_holder_of_a_lock_and_names_the_voter_with_the_lost_entries() {
-    let (mut site, [first, second]) = forked();
-    for host in (0..3).cycle().take(90) {
+fn a_fork_stops_the_keys_and_names_the_voter_with_the_lost_entries() {
+    let (mut site, second) = forked();
+    for host in (0..3).cycle().take(30) {
         site.wait(500);
-        assert!(site.holds(host, &second) && !site.get(host, "/v1/kv/lock?stale").contains(&first));
+        for (method, path) in [("GET", "/v1/kv/lock?stale"), ("PUT", "/v1/kv/a")] {
+            let (status, why) = site.ask(host, method, path, "");
+            assert!(status >= 500 && why.contains("choose the history to continue"), "{status} {why}");
+        }
         let voters: Value = serde_json::from_str(&site.get(host, "/api/voters")).unwrap();
         let problem = voters["problems"][0].as_str().unwrap();
         assert!(problem.starts_with("host0 has committed entries that its group has lost"), "{voters}");
@@ -280,7 +285,6 @@ fn a_fork_leaves_one_holder_of_a_lock_and_names_the_voter_with_the_lost_entries(
 #[test]
 fn the_voter_with_the_lost_entries_can_replace_its_group() {
     let (mut site, _) = forked();
-    assert_eq!(site.put(1, "/v1/kv/later"), 200);
     assert_eq!(site.ask(0, "POST", "/api/voters", r#""recover""#).0, 409);
     (1..3).for_each(|host| site.world.crash(Peer(host)));
     site.wait(8000);
@@ -299,7 +303,6 @@ fn the_voter_with_the_lost_entries_can_replace_its_group() {
 fn a_fork_and_an_empty_disk_are_both_reported_and_either_history_can_be_recovered() {
     for (kept, other, later) in [(0, 1, 404), (1, 0, 200)] {
         let (mut site, _) = forked();
-        assert_eq!(site.put(1, "/v1/kv/later"), 200);
         site.world.crash(Peer(2));
         site.wait(5000);
         site.wipe(2);
@@ -341,5 +344,6 @@ fn a_daemon_reports_that_the_group_has_gone_back_behind_an_index_that_it_has_see
         site.wait(15_000);
         let problems = site.get(3, "/api/problems");
         assert_eq!(problems.contains("the group has lost committed writes"), is_rolled_back, "{problems}");
+        assert_eq!(site.put(3, "/v1/kv/b"), if is_rolled_back { 500 } else { 200 });
     }
 }

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use tempfile::TempDir;
 
 use crate::server::chat_page::{lose_responses, press, see, see_sent, submit};
-use crate::support::browser::browser;
+use crate::support::browser::{Browser, browser};
 use crate::support::{Process, Run, connect, free_ports, localhost, ovid, temp_dir, wait_until};
 
 /// The folders and ports of two nodes. The second joins the first.
@@ -128,4 +128,53 @@ fn a_founder_removes_a_member_while_disconnected_readmits_her_and_leaves() {
     press(&mut page, "#remark button");
     wait_until("the node has left the group", || !friends.run(1, &["groups"]).contains("tea"));
     wait_until("the page drops the group", || !page.text("#conversations").contains("tea"));
+}
+
+#[test]
+fn the_page_shows_no_membership_that_has_ended() {
+    let Some(mut page) = browser() else { return };
+    let friends = Friends::new();
+    let (_ann, eve) = (friends.start(0, "ann"), friends.start(1, "eve"));
+    let [_, cake, _] = ["tea", "cake", "jam"].map(|group| {
+        friends.run(0, &["found", "--private", group]);
+        let invitation = friends.run(0, &["invite", group]).trim().to_owned();
+        if group != "cake" {
+            friends.run(1, &["follow", &invitation]);
+            wait_until("eve has joined", || friends.run(0, &["members", group]).contains("eve"));
+        }
+        invitation
+    });
+    let is_gone = |page: &mut Browser, group: &str| {
+        wait_until("the page drops the group", || {
+            ["#conversations", "#others", "#name"].iter().all(|pane| !page.text(pane).contains(group))
+        });
+    };
+
+    // Eve is removed while her node is down, and opens the page only after her node has heard of it.
+    drop(eve);
+    friends.run(0, &["tell", "remove", "tea", "eve"]);
+    friends.run(0, &["tell", "remove", "cake", "eve"]);
+    friends.run(0, &["tell", "readmit", "cake", "eve"]);
+    let _eve = friends.start(1, "eve");
+    wait_until("eve's node knows", || friends.run(1, &["tell", "about", "tea"]).contains("removed"));
+    page.open_address(&format!("{}#%23tea", friends.page(1)));
+    see(&mut page, "#remark", "ann has removed you from #tea");
+    see(&mut page, "#conversations", "jam");
+    is_gone(&mut page, "tea");
+
+    // The removal has closed this invitation.
+    submit(&mut page, "#open-name", &cake);
+    see(&mut page, "#remark", "Your invitation to #cake is closed");
+    is_gone(&mut page, "cake");
+    assert!(friends.run(1, &["tell", "about", "cake"]).contains("Your invitation is closed"));
+    submit(&mut page, "#open-name", friends.run(0, &["invite", "cake"]).trim());
+    see(&mut page, "#name", "cake");
+    see(&mut page, "#members", "founder");
+
+    page.open_address(&friends.page(0));
+    press(&mut page, "#conversations a[href$=jam]");
+    see(&mut page, "#members", "eve");
+    friends.run(1, &["leave", "jam"]);
+    wait_until("the page drops the leaver", || !page.text("#members").contains("eve"));
+    assert!(!friends.run(0, &["members", "jam"]).contains("eve"));
 }

@@ -17,71 +17,71 @@ use crate::support::{Process, Run, connect, loopback_network, ovid, temp_dir, wa
 
 #[test]
 fn the_text_of_a_public_group_is_not_on_the_wire() {
-    for kind in [Kind::Default, Kind::Strict] {
-        let pair = Pair::start(kind, kind, |_| Treat::Forward);
+    for (dialler, listener) in [(Kind::Agent, Kind::RequireTls), (Kind::Default, Kind::Agent)] {
+        let pair = Pair::start(dialler, listener, |_| Treat::Forward);
         wait_until("the relay and the overlay are dialled", || pair.openings().len() >= 2);
         pair.exchange_messages();
         pair.assert_only_tls();
-        assert!(!pair.dialler.log().contains("TLS") && !pair.listener.log().contains("TLS"));
+        for (node, kind) in [(&pair.dialler, dialler), (&pair.listener, listener)] {
+            assert_eq!(node.log().contains("TLS"), kind == Kind::RequireTls, "{}", node.log());
+        }
     }
 }
 
 #[test]
-fn a_plaintext_peer_is_dialled_after_two_attempts_with_tls_and_named_once() {
+fn agents_use_plaintext_if_their_configuration_says_so() {
+    let pair = Pair::start(Kind::Plaintext, Kind::Plaintext, |_| Treat::Forward);
+    pair.exchange_messages();
+    assert!(pair.shows(QUESTION) && pair.shows(ANSWER));
+}
+
+#[test]
+fn a_peer_without_tls_is_never_dialled_in_plaintext_and_is_named() {
     let pair = Pair::start(Kind::Default, Kind::Plaintext, |_| Treat::Forward);
-    pair.exchange_messages();
-    assert!(pair.shows(QUESTION) && pair.shows(ANSWER));
-    assert_eq!(pair.openings()[..2], [true, true]);
-    let warning = format!("connection is not encrypted to={}", pair.listener.advertised);
-    assert_eq!(pair.dialler.log().matches(&warning).count(), 1);
-}
-
-#[test]
-fn a_plaintext_peer_is_accepted_and_named_once() {
-    let pair = Pair::start(Kind::Plaintext, Kind::Default, |_| Treat::Forward);
-    pair.exchange_messages();
-    assert!(pair.shows(QUESTION) && pair.shows(ANSWER));
-    assert_eq!(pair.listener.log().matches("connection is not encrypted from=127.").count(), 1);
-}
-
-#[test]
-fn require_tls_does_not_dial_in_plaintext() {
-    let pair = Pair::start(Kind::Strict, Kind::Plaintext, |_| Treat::Forward);
-    let warning = format!("plaintext connection refused to={}", pair.listener.advertised);
-    wait_until("the peer is refused", || pair.dialler.log().contains(&warning));
+    let complaint = format!("cannot connect to {}, which does not answer TLS", pair.listener.advertised);
+    wait_until("the status has the problem", || {
+        let (is_healthy, notes) = pair.dialler.status();
+        !is_healthy && notes.contains(&complaint) && notes.contains("not connected")
+    });
     wait_until("the node has dialled again", || pair.openings().len() >= 4);
     pair.assert_only_tls();
+    assert_eq!(pair.dialler.log().matches(&complaint).count(), 1);
 }
 
 #[test]
-fn require_tls_does_not_answer_in_plaintext() {
-    let pair = Pair::start(Kind::Plaintext, Kind::Strict, |_| Treat::Forward);
-    wait_until("the peer is refused", || pair.listener.log().contains("plaintext connection refused from="));
+fn a_peer_without_tls_gets_only_an_alert_and_is_named() {
+    let pair = Pair::start(Kind::Plaintext, Kind::Default, |_| Treat::Forward);
+    let complaint = "refuses connections from 127.";
+    wait_until("the status has the warning", || {
+        let (is_healthy, notes) = pair.listener.status();
+        is_healthy && notes.contains(complaint)
+    });
     wait_until("the peer has dialled again", || pair.openings().len() >= 2);
-    assert!(pair.wire.lock().expect("no panic").iter().all(|[_, back]| back.is_empty()));
+    assert_eq!(pair.listener.log().matches(complaint).count(), 1);
+    let is_alert = |bytes: &[u8]| matches!(bytes, [] | [21, _, _, 0, 2, _, _]);
+    assert!(pair.wire.lock().expect("no panic").iter().all(|[_, back]| is_alert(back)));
 }
 
 #[test]
-fn a_failed_handshake_causes_no_fallback_to_plaintext() {
-    let plans: [fn(usize) -> Treat; 4] = [
-        |number| if number < 1 { Treat::Reply(b"") } else { Treat::Forward },
-        // The next two plans reply with a truncated TLS record and with a fatal alert.
-        |number| if number < 2 { Treat::Reply(&[22, 3]) } else { Treat::Forward },
-        |number| if number < 2 { Treat::Reply(&[21, 3, 3, 0, 2, 2, 40]) } else { Treat::Forward },
+fn failed_handshakes_cause_no_fallback_to_plaintext() {
+    let plans: [fn(usize) -> Treat; 2] = [
+        |number| if number < 4 { Treat::Reply(b"") } else { Treat::Forward },
         |number| if number < 2 { Treat::Ignore } else { Treat::Forward },
     ];
     for pair in plans.map(|plan| Pair::start(Kind::Default, Kind::Default, plan)) {
         pair.exchange_messages();
         pair.assert_only_tls();
+        wait_until("the peer is no longer named", || !pair.dialler.status().1.contains("TLS"));
     }
 }
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
     Default,
-    /// With `--require-tls`.
-    Strict,
-    /// An agent on a box without TLS, which behaves like a node built from the released commit e5f38d5.
+    RequireTls,
+    /// An agent whose configuration says nothing about TLS.
+    Agent,
+    /// An agent with `"tls_links": false`, which connects like a node of 0.1.0.
     Plaintext,
 }
 
@@ -155,23 +155,26 @@ struct Node {
 impl Node {
     fn start(kind: Kind, at: SocketAddr, advertised: SocketAddr, join: SocketAddr) -> Self {
         let (folder, http) = (temp_dir(), SocketAddr::new(at.ip(), 8080));
-        let mut command = if kind == Kind::Plaintext {
+        let mut command = if matches!(kind, Kind::Agent | Kind::Plaintext) {
             let on = format!("{}:17870", at.ip());
-            let attrs = json!({
+            let mut attrs = json!({
                 "at": at, "advertise": advertised, "join": [join], "http": http, "follow": ["tea"], "log": "local",
             });
+            if kind == Kind::Plaintext {
+                attrs["tls_links"] = json!(false);
+            }
             let configuration = json!({
-                "old": {"type": "herd", "box": on, "attrs": attrs},
+                "node": {"type": "herd", "box": on, "attrs": attrs},
                 "host": {"type": "box", "box": on, "attrs": {"control": false}},
             });
-            fs::write(folder.path().join("old.json"), configuration.to_string()).expect("written");
-            ovid(&["grid", "run", "old.json", &on])
+            fs::write(folder.path().join("node.json"), configuration.to_string()).expect("written");
+            ovid(&["grid", "run", "node.json", &on])
         } else {
             let line = format!(
                 "herd serve --follow tea --data data --irc none --http {http} --listen {at} --join {join} \
                  --advertise {} {}",
                 advertised.ip(),
-                if kind == Kind::Strict { "--require-tls" } else { "" },
+                if kind == Kind::RequireTls { "--require-tls" } else { "" },
             );
             ovid(&line.split_whitespace().collect::<Vec<_>>())
         };
@@ -184,6 +187,12 @@ impl Node {
 
     fn run(&self, verb: &str, words: &[&str]) -> String {
         ovid(&["herd", verb, "--http", &self.http]).args(words).run().ok()
+    }
+
+    /// Whether `ovid herd status` succeeds, and its notes.
+    fn status(&self) -> (bool, String) {
+        let output = ovid(&["herd", "status", "--http", &self.http]).output().expect("it runs");
+        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
     fn log(&self) -> String {

@@ -47,6 +47,17 @@ def upgrade(herd: Herd, old: Path, new: Path) -> None:
     for log in ("attic", "user1"):
         expect(EVE, f"log {log}", "user1: by-new")
 
+    # The old program reads the key epoch that a departure starts, and the new one reads the old one's keys.
+    herd.start(BEN, new)
+    expect(BEN, "members attic", "user2")
+    expect(ANN, f"follow {herd.run(BEN, 'invite attic')}")
+    expect(EVE, "members attic", "user0")
+    herd.run(ANN, "leave attic")
+    Load(herd).wait_until(lambda: "Ann is listed" if "user0" in herd.run(BEN, "members attic") else None)
+    for writer, reader in ((BEN, EVE), (EVE, BEN)):
+        herd.run(writer, f"say attic after-{writer}")
+        expect(reader, "log attic", f"after-{writer}")
+
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)

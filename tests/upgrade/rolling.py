@@ -44,6 +44,8 @@ MISSING = {
     "e5f38d5": ("keys", "federation"),
     **dict.fromkeys(LEVEL_2_RELEASES, ("federation",)),
 }
+# The services whose old and new servers cannot connect to each other. This Herd has no TLS.
+NOT_ROLLING = {"e5f38d5": ("herd",)}
 # The number of writes that each running server must acknowledge in a step.
 WRITES_PER_STEP = 15
 WRITE_INTERVAL_SECONDS = 0.1
@@ -229,7 +231,7 @@ def main() -> int:
     old, new = args.old.resolve(), args.new.resolve()
     services = [name for name in SERVICES if name not in MISSING.get(args.release, ())]
     for service in args.service or services:
-        for plan in (at_once, rolling):
+        for plan in (at_once,) if service in NOT_ROLLING.get(args.release, ()) else (at_once, rolling):
             folder = Path(tempfile.mkdtemp(prefix="ovid-upgrade-"))
             print(f"{service} from {args.release}, {plan.__name__}, in {folder}: ", end="", flush=True)
             load = Load(SERVICES[service](folder))

@@ -13,9 +13,9 @@
 //! - *called*: the recipient of a direct message follows the conversation, if the two users share a group.
 //! - *for whom*: no node shows a direct message between other users, or has its plaintext on disk.
 //! - *members*: a message in a private group cannot be read by a user who was never a member, or by a user
-//!   whom its author knew to be removed. Every other user who is a member at the end of the run can read it.
-//!   The same holds for topics. The message's plaintext is not on any disk, even if its author followed the
-//!   group by name.
+//!   whom its author knew to be removed or to have left. Every other user who is a member at the end of the
+//!   run can read it. The same holds for topics. The message's plaintext is not on any disk, even if its
+//!   author followed the group by name.
 //! - *revoked*: once a founder's node knows of a removal or a closed invitation, the removal holds until
 //!   someone readmits the user, and the invitation stays closed.
 //! - *delivered*: a direct message is eventually reported as delivered, but never before its recipient's node

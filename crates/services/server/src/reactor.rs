@@ -18,6 +18,7 @@
 
 #[cfg(not(feature = "service"))]
 mod absent;
+mod anonymous;
 #[cfg(feature = "service")]
 mod backups;
 #[cfg(feature = "service")]
@@ -34,7 +35,6 @@ mod link_batches;
 mod listener;
 mod names;
 mod network;
-mod opportunistic;
 mod owner;
 mod pacing;
 mod ports;
@@ -72,6 +72,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 #[cfg(not(feature = "service"))]
 use self::absent::{Threads, tls};
+use self::anonymous::AnonymousPeers;
 #[cfg(feature = "service")]
 pub use self::backups::check_backup;
 #[cfg(feature = "service")]
@@ -84,8 +85,6 @@ pub(crate) use self::http::client_tls;
 use self::listener::Listener;
 use self::names::Resolver;
 pub(crate) use self::names::look_up;
-use self::opportunistic::Opportunistic;
-pub use self::opportunistic::Plaintext;
 use self::ports::Ports;
 use self::socket::Socket;
 #[cfg(feature = "full")]
@@ -139,7 +138,7 @@ pub struct Reactor {
     listeners: Vec<Listener<PortKind>>,
     ports: Ports,
     credentials: Option<Credentials>,
-    opportunistic: Option<Opportunistic>,
+    anonymous: Option<AnonymousPeers>,
     /// The number of TLS connections that have failed.
     tls_failures: u64,
     /// Whether only the server's owner may open links.
@@ -211,7 +210,7 @@ impl Reactor {
             listeners,
             ports: Ports::default(),
             credentials: None,
-            opportunistic: None,
+            anonymous: None,
             tls_failures: 0,
             links_are_reserved: false,
             strangers_refused: 0,

@@ -16,7 +16,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Registry, Secret, SecretText};
 use ovid_server::cli::names::resolve_own_address;
 use ovid_server::config::{AgentId, Configuration, TlsSettings};
-use ovid_server::reactor::{Credentials, ListenAddresses, Plaintext, Reactor};
+use ovid_server::reactor::{Credentials, ListenAddresses, Reactor};
 use ovid_server::server::{
     BoxSetup, CONTROL_TOKEN_VARIABLE, LinkSettings, ReplyFraming, Roster, Server, Settings,
 };
@@ -53,9 +53,6 @@ pub struct RunArgs {
     /// Exit when standard input, a pipe from the parent process, is closed
     #[arg(long, hide = true)]
     pub die_with_parent: bool,
-    /// If set, agents can use TLS even if no certificate is configured for the box.
-    #[arg(skip)]
-    pub opportunistic_tls: Option<Plaintext>,
 }
 
 impl RunArgs {
@@ -71,7 +68,6 @@ impl RunArgs {
             trace: None,
             verbose: 0,
             die_with_parent: false,
-            opportunistic_tls: None,
         }
     }
 }
@@ -118,8 +114,6 @@ pub fn run_box(
     reactor.keep_logs_in(data);
     if let Some(tls) = configuration.settings_of(args.on).tls {
         reactor.use_tls(load_credentials(args.on, place.ip(), &tls, &args.file)?);
-    } else if let Some(plaintext) = args.opportunistic_tls {
-        reactor.use_opportunistic_tls(plaintext)?;
     }
     if let Some(path) = &args.trace {
         ovid_server::cli::write_trace(&mut reactor, path, &args.on.to_string())?;

@@ -14,7 +14,6 @@ use ovid_grid::daemon::{box_address, multicast_interface, own_ip};
 use ovid_grid::grid::{RunArgs, run_box};
 use ovid_grid::nodes::{address_of, resolve_all};
 use ovid_server::config::{Format, read};
-use ovid_server::reactor::Plaintext;
 use serde_json::json;
 
 use super::{HTTP, HTTP_FALLBACK, key};
@@ -41,8 +40,8 @@ pub(super) struct ServeArgs {
     /// on the default route, or on a network interface]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
-    /// Refuse unencrypted connections to and from other nodes, which excludes nodes of older versions
-    #[arg(long)]
+    /// Has no effect. Refusing it would stop the services of exactly those users who asked for TLS
+    #[arg(long, hide = true)]
     require_tls: bool,
     /// Your initial nickname; change it with `/nick` in a client [default: the nickname of your first IRC
     /// client, or your login name]
@@ -107,6 +106,9 @@ pub(super) const BOX_NAME: &str = "herd";
 
 pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     ovid_server::cli::start_log(args.verbose);
+    if args.require_tls {
+        log::warn!("herd: connections between nodes always use TLS, so you can remove --require-tls");
+    }
     let data = match &args.data {
         Some(data) => data.clone(),
         None => default_data()?,
@@ -135,7 +137,6 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         "join": join.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "lan": args.lan,
         "lan_interface": if args.lan { multicast_interface(advertised) } else { 0 },
-        "tls_links": true,
         "follow": args.follow,
     });
     if let Some(control) = args.control {
@@ -175,7 +176,6 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     print_greeting(args, SocketAddr::new(advertised, at.port()), http);
     let mut run = RunArgs::plain(PathBuf::new(), on);
     run.die_with_parent = args.die_with_parent;
-    run.opportunistic_tls = Some(if args.require_tls { Plaintext::Refuse } else { Plaintext::Allow });
     run_box(&run, configuration, registry)
 }
 

@@ -127,7 +127,7 @@ impl Configure for Herd {
         let mut node = Node::new(settings, setup_of_node);
         node.has_own_nick = has_own_nick;
         node.lan_interface = setup.attr_or("lan_interface", 0)?;
-        node.tls_links = setup.attr_or("tls_links", false)?;
+        node.tls_links = setup.attr_or("tls_links", true)?;
         Ok(Self {
             settings: Settings {
                 http: setup.attr("http")?,

@@ -12,6 +12,7 @@
 //!   so far.
 
 mod events;
+mod exclusions;
 mod history;
 mod invitations;
 mod login;
@@ -83,6 +84,8 @@ struct State {
     /// The groups whose backlog is still arriving. The backlog is the history from before the user followed
     /// the group.
     arriving: SortedSet<GroupId>,
+    /// The groups that the user is shut out of, each with whether the user has had the notice.
+    excluded: SortedMap<GroupId, bool>,
     people: SortedMap<PersonId, Known>,
     /// The online users of each group, as last reported to the clients.
     present: SortedMap<GroupId, SortedSet<PersonId>>,
@@ -351,6 +354,7 @@ impl State {
             read_states: SortedMap::new(),
             touched: SortedSet::new(),
             arriving: SortedSet::new(),
+            excluded: SortedMap::new(),
             people: SortedMap::new(),
             present: SortedMap::new(),
             own: ("".into(), None),
@@ -398,6 +402,7 @@ impl Chat<'_> {
         }
         self.state.own = (self.node.me().nick.as_str().into(), self.node.me().away.clone());
         self.restore_status();
+        self.restore_exclusions(former);
         self.restore_logins(former);
     }
 

@@ -12,7 +12,7 @@ use super::group::{Access, GroupRef, InvitationError};
 use super::message::{GroupId, Kind, MessageId};
 use super::node::{CommandError, Delivery, Node};
 use super::person::PersonId;
-use super::policy::Role;
+use super::policy::{GroupPolicy, Role};
 use crate::dht::Search;
 
 /// The response to a command.
@@ -73,7 +73,7 @@ pub(crate) enum Outcome {
 const LOG_DEFAULT: usize = 50;
 /// The away message of a member who is not online.
 pub(crate) const OFFLINE: &str = "offline";
-/// The away message of a member who has left the group.
+/// The away message of a founder or moderator who has left the group.
 pub(crate) const LEFT: &str = "left";
 
 impl Node {
@@ -140,7 +140,7 @@ impl Node {
         }
     }
 
-    /// Leaves a group, and returns a warning if some of the user's messages there are undelivered.
+    /// Leaves a group, and returns a warning if the departure or some of the user's messages are undelivered.
     pub(super) fn leave(&mut self, now: Time, id: GroupId) -> Result<String, CommandError> {
         self.post_mail(now, id);
         let has_readers = self.members(id).len() > 1;
@@ -151,8 +151,10 @@ impl Node {
                 && self.delivery(id, *message).is_some_and(|it| !matches!(it, Delivery::Delivered { .. }))
         });
         let (posted, lost): (Vec<_>, Vec<_>) = undelivered.partition(|message| self.is_posted(id, *message));
+        let is_private = self.group(id).is_some_and(|group| group.follower().group().is_private());
         self.unfollow(now, id)?;
         Ok(match (posted.len(), lost.len()) {
+            (0, 0) if is_private && has_readers => self.revocation_warning(),
             (0, 0) => String::new(),
             (count, 0) => {
                 format!("{count} of your messages there are undelivered: this node keeps sending them")
@@ -189,7 +191,9 @@ impl Node {
             "members" => {
                 let id = self.find_group(rest).map_err(text_of)?;
                 let members = self.members(id).into_iter().map(|member| member.person);
-                Ok(Answer::People(self.lines_of(id, members)))
+                let absent =
+                    self.group(id).into_iter().flat_map(|it| it.follower().policy().absent_leaders());
+                Ok(Answer::People(self.lines_of(id, members.chain(absent))))
             }
             "who" => {
                 let id = self.find_group(rest).map_err(text_of)?;
@@ -262,7 +266,7 @@ impl Node {
             .map(|person| PersonLine {
                 name: self.name_of(person),
                 key: person.to_string(),
-                role: match group.role(person) {
+                role: match shown_role(group.follower().policy(), person) {
                     Role::Founder => "founder",
                     Role::Moderator => "moderator",
                     Role::Member => "member",
@@ -270,8 +274,8 @@ impl Node {
                 }
                 .to_owned(),
                 away: match group.follower().people().get(person).filter(|known| known.is_online) {
+                    _ if group.follower().policy().has_left(person) => Some(LEFT.to_owned()),
                     Some(known) => known.away.clone(),
-                    None if group.follower().policy().left_at_ms(person).is_some() => Some(LEFT.to_owned()),
                     None => Some(OFFLINE.to_owned()),
                 },
             })
@@ -321,6 +325,11 @@ impl Node {
 const COMMANDS: &str = "follow, leave, found, invite, close, groups, about, who, members, log, delivery, \
     say, do, to, topic, mute, unmute, remove, readmit, moderator, dismiss, ignore, unignore, nick, connection, \
     status and key";
+
+/// The founder and the moderators keep their office when they leave.
+fn shown_role(policy: &GroupPolicy, person: PersonId) -> Role {
+    if policy.can_moderate(person) { policy.listed_role(person) } else { policy.role(person) }
+}
 
 /// Splits a line into its first word and the rest.
 fn split(line: &str) -> (&str, &str) {

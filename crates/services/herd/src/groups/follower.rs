@@ -72,7 +72,6 @@ pub(crate) struct Follower {
     /// How many of the `written` messages date from before the user last left the group.
     written_before: u64,
     last_own: Option<Place>,
-    has_left: bool,
     /// The time of the next announcement of the user's presence.
     announce_at: Time,
     expire_at: Time,
@@ -140,7 +139,6 @@ impl Follower {
             written: 0,
             written_before: 0,
             last_own: None,
-            has_left: false,
             announce_at: now,
             expire_at: now + EXPIRE_PERIOD,
             sends: VecDeque::new(),
@@ -331,18 +329,24 @@ impl Follower {
         self.broadcast_presence(at, me, 0);
     }
 
-    /// Tells a private group to wait no longer for the user's receipts.
-    pub(super) fn say_farewell(&mut self, at: Moment, me: &Me) {
-        if let Some(setting) = self.policy.farewell(&me.identity, at.unix_ms) {
-            self.has_left = true;
-            self.publish_settings(at, vec![setting]);
+    /// Ends the user's membership of a private group. Returns the settings that the members must learn.
+    pub(super) fn resign(&mut self, at: Moment, me: &Me) -> Option<Vec<Setting>> {
+        let person = me.identity.id();
+        if !self.group.is_private() {
+            return None;
         }
+        // Members refuse the messages that are dated after the departure.
+        let written = self.history.written_by(person).map(|message| message.time_ms);
+        let settings = self.policy.departure(&me.identity, written.fold(at.unix_ms, u64::max));
+        self.publish_settings(at, settings.clone());
+        Some(settings)
     }
 
-    /// Takes back a farewell of the user, who has returned or still follows the group on this machine.
+    /// Takes back a farewell that is not final, since the user still follows the group on this machine.
     fn revoke_farewell(&mut self, at: Moment, me: &Me) {
-        if !self.has_left && self.policy.left_at_ms(me.identity.id()).is_some() {
-            // This fails only for a user who is not a member.
+        let person = me.identity.id();
+        if self.policy.has_left(person) && self.policy.resigned_at_ms(person).is_none() {
+            // This fails only for a user who is not listed.
             let _ = self.introduce(at, me, None);
         }
     }

@@ -3,12 +3,12 @@
 //! **Direct conversations** have one permanent key, derived from the two users' shared secret.
 //!
 //! **Private groups** rotate their key whenever a user may have lost access. Each key belongs to an *epoch*
-//! of the group's policy. The epoch changes whenever a user is removed, an invitation is closed or the
-//! moderators change. A writer uses a key that belongs to the current epoch and whose creator is still a
-//! member. If several keys qualify, every writer picks the one with the greatest id. If none does, the writer
-//! creates a key, encrypts it once for each member, and sends it as a message just before the text.
+//! of the group's policy. The epoch changes whenever a user leaves or is removed, an invitation is closed
+//! or the moderators change. A writer uses a key that belongs to the current epoch and whose creator is still
+//! a member. If several keys qualify, every writer picks the one with the greatest id. If none does, the
+//! writer creates a key, encrypts it once for each member, and sends it as a message just before the text.
 //!
-//! **Guarantees and limits.**
+//! **Guarantees and limits.** A user who has left counts as removed.
 //! - A removed user cannot read messages whose authors knew of the removal.
 //! - A key that a removed user created is not used for new messages, even if it arrives after the removal.
 //! - Newcomers can read the history, and get the keys for it from any node that follows the group (a

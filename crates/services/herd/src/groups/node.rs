@@ -8,6 +8,7 @@
 //! [`Node`] knows nothing about clients. They call its methods and display its [events](NodeEvent).
 
 mod contacts;
+mod departures;
 mod discovery;
 mod groups;
 mod inputs;
@@ -36,12 +37,14 @@ use ovid_overlay::{MemberId, Members};
 use thiserror::Error;
 
 pub(super) use self::contacts::Contact;
+use self::departures::Departure;
+pub(super) use self::departures::DepartureRecord;
 pub(crate) use self::groups::Group;
 pub(crate) use self::invitations::InvitationLimits;
 pub(super) use self::invitations::Limited;
 use self::relay_users::RelayUsers;
 pub(crate) use self::status::NOT_ADMITTED;
-pub(crate) use self::status::{Connection, Delivery, StatusEvent};
+pub(crate) use self::status::{Connection, Delivery, Exclusion, StatusEvent};
 use self::writes::{Deferred, News};
 use super::clock::{Clock, Moment};
 use super::follower::{Me, WriteError};
@@ -136,6 +139,8 @@ pub(crate) struct Node {
     /// The groups that the user has left on this machine. They are ignored in the group lists of the user's
     /// other machines.
     abandoned: SortedSet<GroupId>,
+    /// The private groups that the user has left, and whose members may not know it yet.
+    departures: SortedMap<GroupId, Departure>,
     /// The groups in which this node has a neighbour. `links` is the number of these groups, plus the
     /// connected relays and the clients of this node's own relay.
     linked: SortedSet<GroupId>,
@@ -280,7 +285,7 @@ impl Node {
             dht: None,
             lan: None,
             lan_interface: 0,
-            tls_links: false,
+            tls_links: true,
             searches: SortedMap::new(),
             lists: SortedMap::new(),
             peers: Vec::new(),
@@ -293,6 +298,7 @@ impl Node {
             machines: None,
             list_at: None,
             abandoned: SortedSet::new(),
+            departures: SortedMap::new(),
             linked: SortedSet::new(),
             links: 0,
             connection: Connection::default(),
@@ -366,6 +372,7 @@ impl Node {
         let sum = |of: fn(&Group) -> u64| self.groups.values().map(|group| of(group)).sum();
         vec![
             ("groups", self.groups.len() as u64),
+            ("departures", self.departures.len() as u64),
             ("messages", sum(|group| group.follower.history().len() as u64)),
             ("message_bytes", sum(|group| group.follower.history().bytes() as u64)),
             ("table_contacts", self.contacts() as u64),

@@ -15,7 +15,8 @@
 //! invitation. Once any moderator closes an invitation, it stays closed. Closing an invitation or dismissing
 //! a moderator also invalidates the memberships that depend on it, so the author of such a change adds those
 //! members again explicitly. A user who joined concurrently with the change is missed and needs a new
-//! invitation. Removing a user closes all invitations, since that user may have copies of them.
+//! invitation. Removing a user closes all invitations, since that user may have copies of them. Members can
+//! also [leave](farewell).
 //!
 //! **Limits.** For each author and kind of register, only a limited number of the most recent settings are
 //! kept. A similar limit applies to the users who joined through one invitation. The retained settings do not
@@ -129,8 +130,8 @@ pub(crate) enum Refused {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Epoch {
     pub tag: [u8; 16],
-    /// The most recently removed users. The list travels with the epoch's keys, so that even a follower that
-    /// has not yet received a removal withholds those keys from the removed user.
+    /// The users who were most recently removed or have left. The list travels with the epoch's keys, so that
+    /// even a follower that has not yet heard of this withholds those keys from them.
     pub removed: Vec<Mark>,
 }
 
@@ -277,10 +278,15 @@ impl GroupPolicy {
     }
 
     pub(crate) fn role(&self, person: PersonId) -> Role {
+        if self.has_left(person) { Role::Outsider } else { self.listed_role(person) }
+    }
+
+    /// A user's role, regardless of whether they have left.
+    pub(crate) fn listed_role(&self, person: PersonId) -> Role {
         let is_member = match self.group.access() {
             Access::Open => true,
             Access::Founded => !self.view.is_removed(person),
-            Access::Private { .. } => self.view.members.contains_key(&person),
+            Access::Private { .. } => self.view.is_listed(person),
             Access::Direct { people, .. } => person == people.0 || person == people.1,
         };
         if self.group.is_founder(person) {
@@ -295,7 +301,12 @@ impl GroupPolicy {
     }
 
     pub(crate) fn may_write(&self, person: PersonId, now_ms: u64) -> bool {
-        match self.role(person) {
+        !self.has_left(person) && self.is_unrestricted(person, now_ms)
+    }
+
+    /// Whether a user may write, or might if they had not left.
+    pub(crate) fn is_unrestricted(&self, person: PersonId, now_ms: u64) -> bool {
+        match self.listed_role(person) {
             Role::Founder | Role::Moderator => true,
             Role::Member => self.view.muted_until(person) <= now_ms,
             Role::Outsider => false,
@@ -306,7 +317,9 @@ impl GroupPolicy {
     /// the result.
     pub(crate) fn could_write(&self, person: PersonId, time_ms: u64) -> bool {
         let is_public = !matches!(self.group.access(), Access::Private { .. });
-        self.view.could_write(person, time_ms) && !(is_public && self.is_removed(person))
+        self.view.could_write(person, time_ms)
+            && !(is_public && self.is_removed(person))
+            && self.resigned_at_ms(person).is_none_or(|resigned_ms| time_ms <= resigned_ms)
     }
 
     pub(crate) fn is_removed(&self, person: PersonId) -> bool {
@@ -399,24 +412,20 @@ impl GroupPolicy {
     }
 
     /// The limit that applies to a setting. Members' settings about themselves usually need no limit, since
-    /// each member has only one such setting.
+    /// each member has at most three.
     fn quota(&self, register: Register, author: PersonId) -> Option<Quota> {
         if self.view.may_set(author, register) {
             return Some(Quota::Leader(author, register.kind()));
         }
-        if register == Register::Muted(author) && self.view.members.contains_key(&author) {
-            // Each member has at most one farewell.
-            return None;
-        }
         if !self.counts(register, author) {
             return Some(Quota::Pool);
         }
-        self.view.newcomers.get(&author).map(|invitation| Quota::Newcomers(*invitation))
+        let invitation = self.view.newcomers.get(&author).filter(|_| register == Register::Member(author));
+        invitation.map(|invitation| Quota::Newcomers(*invitation))
     }
 
     fn counts(&self, register: Register, author: PersonId) -> bool {
-        self.view.may_set(author, register)
-            || (register == Register::Member(author) && self.view.members.contains_key(&author))
+        self.view.may_set(author, register) || (register.is_about(author) && self.view.is_listed(author))
     }
 
     fn effective_settings(&self) -> impl Iterator<Item = &Stored> {
@@ -444,13 +453,20 @@ impl Stored {
 }
 
 impl Epoch {
-    fn new(hash: [u8; 32], removed: Vec<PersonId>) -> Self {
+    fn new(hash: [u8; 32], removed: impl Iterator<Item = (Version, PersonId)>) -> Self {
         let tag = *hash.first_chunk().expect("a hash has 32 bytes");
-        Self { tag, removed: removed.into_iter().take(EPOCH_REMOVED_MAX).map(Mark::of).collect() }
+        Self { tag, removed: Mark::of_latest(removed) }
     }
 }
 
 impl Mark {
+    /// The marks of the users with the latest versions, most recent first.
+    fn of_latest(people: impl Iterator<Item = (Version, PersonId)>) -> Vec<Self> {
+        let mut people: Vec<_> = people.collect();
+        people.sort_unstable_by(|one, other| other.cmp(one));
+        people.into_iter().take(EPOCH_REMOVED_MAX).map(|(_, person)| Self::of(person)).collect()
+    }
+
     pub(super) fn of(person: PersonId) -> Self {
         Self(*person.0.first_chunk().expect("a key has 32 bytes"))
     }

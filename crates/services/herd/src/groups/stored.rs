@@ -17,7 +17,7 @@ use super::clients::ReadMarker;
 use super::follower::Receipts;
 use super::keys::Keyring;
 use super::message::{Message, MessageId};
-use super::node::{Contact, GroupRecord, Limited};
+use super::node::{Contact, DepartureRecord, GroupRecord, Limited};
 use super::person::PersonId;
 use super::policy::{SealedTopic, Setting};
 use super::relay::{Entry, Item, Slot, Topic};
@@ -108,6 +108,7 @@ pub(super) fn is_readable(name: &str, value: &Bytes) -> bool {
     }
     match name.split_once('/').map_or(name, |(kind, _)| kind) {
         "contact" => is::<(Contact, u64)>(value),
+        "departure" => is::<DepartureRecord>(value),
         "group" => is::<GroupRecord>(value),
         "held" => is::<Vec<MessageId>>(value),
         "keys" => is::<Keyring>(value),

@@ -1,5 +1,6 @@
 //! Tests complete Herd nodes in the simulator.
 
+mod departures;
 mod homes;
 mod outbox;
 mod privacy;

@@ -112,8 +112,8 @@ pub(super) struct Order {
     /// For each node, the messages that it must no longer show, because it has already shown a successor. The
     /// value is that successor.
     passed: SortedMap<Peer, SortedMap<(GroupId, MessageId), Successor>>,
-    /// The users who were muted or removed at some point. Their messages are exempt from the check, because
-    /// not every node has them.
+    /// The users who were muted or removed, or have left, at some point. Their messages are exempt from the
+    /// check, because not every node has them.
     restricted: SortedSet<(GroupId, PersonId)>,
 }
 
@@ -169,7 +169,10 @@ impl<A: HasHerd> Checker<A> for Order {
                     _,
                     NodeEvent::Charter {
                         group,
-                        change: Change::Removed { person, .. } | Change::Muted { person, .. },
+                        change:
+                            Change::Removed { person, .. }
+                            | Change::Muted { person, .. }
+                            | Change::Member { person, yes: false },
                     },
                 ) => drop(self.restricted.insert((group, person))),
                 Entry::Event(..) | Entry::Command(_) | Entry::Secret(_) => {}

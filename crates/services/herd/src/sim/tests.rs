@@ -261,7 +261,7 @@ fn the_members_checker_detects_too_much_and_too_little_access() {
     assert_eq!(check([&[], &[ben]]), "");
     let too_little = check([&[], &[]]);
     assert!(too_little.starts_with("node 1 cannot read") && too_little.contains("meanwhile"), "{too_little}");
-    assert!(check([&[ben], &[ben]]).ends_with("written after its removal"));
+    assert!(check([&[ben], &[ben]]).ends_with("after its removal or departure"));
 }
 
 #[test]

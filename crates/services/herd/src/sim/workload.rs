@@ -88,7 +88,8 @@ impl<A> People<A> {
         let Access::Private { founder, .. } = *policy.group().access() else { return None };
         let author = herd.node().me().identity.id();
         let members = policy.members().keys().copied().filter(|member| *member != author);
-        let removed = self.ids.iter().copied().filter(|person| policy.is_removed(*person));
+        let removed =
+            self.ids.iter().copied().filter(|person| policy.is_removed(*person) || policy.has_left(*person));
         Some(Secret {
             text: text.to_owned(),
             group,

@@ -9,7 +9,6 @@ use ovid_agent::{Carries, log_throttle};
 
 use super::descriptors::Tier;
 use super::listener::Listener;
-use super::opportunistic::Negotiation;
 use super::ports::DATAGRAMS_PER_TURN;
 use super::socket::Socket;
 use super::tls::Session;
@@ -28,7 +27,8 @@ impl Reactor {
                 } else if self.admits_client(listener, &stream, server)
                     && let Some(conn) = server.accepted_for_agent(listener, peer, now)
                 {
-                    let tls = self.ports.is_encrypted(listener).then(|| self.session_for_port(listener));
+                    let tls =
+                        self.ports.is_encrypted(listener).then(|| self.session_for_port(listener, server));
                     self.add_socket(conn, tls, server, |session, token, registry| {
                         Socket::accepted(stream, session, token, registry)
                     });
@@ -74,7 +74,7 @@ impl Reactor {
         carries: Carries,
         server: &mut Server,
     ) {
-        let has_tls = self.credentials.is_some() || self.opportunistic.is_some();
+        let has_tls = self.credentials.is_some() || server.is_anonymous_port(listener);
         let encrypted = carries.stream().is_some_and(|stream| stream.tls);
         let opened = if encrypted && !has_tls {
             Err(io::Error::other(NO_CREDENTIALS))
@@ -112,16 +112,11 @@ impl Reactor {
     fn add_socket(
         &mut self,
         conn: ConnId,
-        tls: Option<io::Result<(Session, Negotiation)>>,
+        tls: Option<io::Result<Session>>,
         server: &mut Server,
         open: impl FnOnce(Option<Session>, Token, &Registry) -> io::Result<Socket>,
     ) {
-        let socket = tls.transpose().and_then(|tls| {
-            let (session, negotiation) = tls.unzip();
-            let mut socket = open(session, Token(conn.0), self.poll.registry())?;
-            socket.negotiation = negotiation.unwrap_or(Negotiation::Settled);
-            Ok(socket)
-        });
+        let socket = tls.transpose().and_then(|tls| open(tls, Token(conn.0), self.poll.registry()));
         match socket {
             Ok(socket) => {
                 self.sockets.insert(conn, socket);
@@ -131,24 +126,20 @@ impl Reactor {
     }
 
     /// Creates the TLS session for an outgoing connection.
-    #[cfg_attr(not(feature = "service"), expect(unused_variables, reason = "only JetStream needs them"))]
     fn session_for_dial(
-        &self,
+        &mut self,
         conn: ConnId,
         address: SocketAddr,
         server: &mut Server,
-    ) -> io::Result<(Session, Negotiation)> {
+    ) -> io::Result<Session> {
         #[cfg(feature = "service")]
         if let Some((host, authority)) = server.nats_server_of(conn) {
-            let session =
-                Session::dial_nats(host, address.ip(), authority.as_deref(), self.credentials.as_ref());
-            return Ok((session?, Negotiation::Settled));
+            return Session::dial_nats(host, address.ip(), authority.as_deref(), self.credentials.as_ref());
         }
-        match (&self.credentials, &self.opportunistic) {
-            (Some(credentials), _) => Ok((credentials.dial(address.ip())?, Negotiation::Settled)),
-            (None, Some(own)) => Ok((own.tls.dial(address.ip())?, Negotiation::Offered { attempt: 1 })),
-            (None, None) => Err(io::Error::other(NO_CREDENTIALS)),
+        if server.is_anonymous_dial(conn) {
+            return self.anonymous_tls()?.dial(address.ip());
         }
+        self.credentials.as_ref().ok_or_else(|| io::Error::other(NO_CREDENTIALS))?.dial(address.ip())
     }
 
     /// Creates the TLS session for an incoming connection from another server or from a master, if that port
@@ -169,15 +160,16 @@ impl Reactor {
     }
 
     /// Creates the TLS session for a connection to an agent's encrypted port. If links are encrypted, the
-    /// members of an overlay need a certificate too.
-    fn session_for_port(&self, listener: ListenerId) -> io::Result<(Session, Negotiation)> {
-        match (&self.credentials, &self.opportunistic) {
-            (Some(credentials), _) if credentials.for_links() && self.ports.is_shared(listener) => {
-                Ok((credentials.accept_link()?, Negotiation::Settled))
+    /// members of an overlay need a certificate too, unless they are anonymous.
+    fn session_for_port(&mut self, listener: ListenerId, server: &Server) -> io::Result<Session> {
+        let is_anonymous = server.is_anonymous_port(listener);
+        match &self.credentials {
+            Some(own) if own.for_links() && self.ports.is_shared(listener) && !is_anonymous => {
+                own.accept_link()
             }
-            (Some(credentials), _) => Ok((credentials.accept()?, Negotiation::Settled)),
-            (None, Some(own)) => Ok((own.tls.accept()?, Negotiation::Accepting)),
-            (None, None) => Err(io::Error::other(NO_CREDENTIALS)),
+            Some(own) => own.accept(),
+            None if is_anonymous => self.anonymous_tls()?.accept(),
+            None => Err(io::Error::other(NO_CREDENTIALS)),
         }
     }
 }

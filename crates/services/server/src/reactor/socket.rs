@@ -15,7 +15,7 @@ use mio::{Interest, Registry, Token};
 use ovid_agent::time::Time;
 use socket2::{SockRef, TcpKeepalive};
 
-use super::opportunistic::{FRONT_BYTES, Negotiation};
+use super::anonymous::Remote;
 use super::pacing::Pacer;
 use super::tls::Session;
 use crate::server::OutQueue;
@@ -68,7 +68,6 @@ pub(super) struct Socket {
     peer: SocketAddr,
     phase: Phase,
     tls: Option<Box<Session>>,
-    pub(super) negotiation: Negotiation,
     /// Whether the connection is in the ready list, the reactor's list of connections to read from.
     ready: bool,
     /// Whether the peer has closed. If so, reading must continue after a short read to reach the end of the
@@ -123,7 +122,6 @@ impl Socket {
             stream,
             phase,
             tls: tls.map(Box::new),
-            negotiation: Negotiation::Settled,
             ready: false,
             read_closed: false,
             writable,
@@ -175,6 +173,12 @@ impl Socket {
         matches!(self.phase, Phase::Connecting | Phase::Handshaking { .. })
     }
 
+    /// The other end, while an encrypted connection is being opened.
+    pub(super) fn tls_remote(&self) -> Option<Remote> {
+        let is_dialled = self.phase != Phase::Handshaking { dialled: false };
+        self.is_encrypted().then_some(Remote { address: self.peer, is_dialled })
+    }
+
     /// Advances the TCP and TLS handshakes. `has_room` says whether the socket is writable.
     pub(super) fn finish_connecting(&mut self, has_room: bool) -> io::Result<Progress> {
         // An earlier TLS handshake step may have filled the send buffer and cleared `writable`.
@@ -191,32 +195,12 @@ impl Socket {
             self.writable = true;
             self.phase = Phase::Handshaking { dialled: true };
         }
-        if self.negotiation.is_open() {
-            self.peek_front()?;
-        }
-        if self.negotiation.is_open() || (self.tls.is_some() && !self.continue_handshake()?) {
+        if self.tls.is_some() && !self.continue_handshake()? {
             return Ok(Progress::NotYet);
         }
         let before = std::mem::replace(&mut self.phase, Phase::Open);
         let dialled = before == Phase::Handshaking { dialled: true };
         Ok(if dialled { Progress::Dialled } else { Progress::Accepted })
-    }
-
-    /// Peeks at the peer's first bytes to find out whether it speaks TLS. If the peer closes without sending
-    /// anything, reports a connection reset, even if the close was graceful.
-    fn peek_front(&mut self) -> io::Result<()> {
-        self.push();
-        let mut front = [0; FRONT_BYTES];
-        match self.stream.peek(&mut front) {
-            Ok(0) => return Err(rustix::io::Errno::CONNRESET.into()),
-            Ok(count) => self.negotiation = self.negotiation.after(&front[..count]),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
-        }
-        if self.negotiation == Negotiation::Declined {
-            self.tls = None;
-        }
-        Ok(())
     }
 
     /// Continues the TLS handshake with the bytes that have arrived. Returns `true` once it is complete.

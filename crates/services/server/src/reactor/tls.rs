@@ -161,7 +161,8 @@ impl Session {
 fn io_error(error: &Error) -> io::Error {
     let text = match error {
         Error::InvalidMessage(_) => {
-            format!("the received data is not TLS ({error}); is the peer using plaintext?")
+            let text = format!("the received data is not TLS ({error}); is the peer using plaintext?");
+            return io::Error::new(io::ErrorKind::InvalidData, text);
         }
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             format!("{error}: the certificate is not signed by the trusted authority")

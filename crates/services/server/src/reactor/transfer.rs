@@ -22,11 +22,11 @@ impl Reactor {
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
         let mut may_have_buffered = false;
         if socket.is_connecting() {
+            let remote = socket.tls_remote();
             let step = socket.finish_connecting(event.is_writable());
-            if self.negotiate(conn, &step, server) {
-                return self.settle(server);
+            if let (Some(peers), Some(remote)) = (&mut self.anonymous, remote) {
+                peers.note(remote, &step, Time::since_start(self.started.elapsed()));
             }
-            let Some(socket) = self.sockets.get_mut(&conn) else { return };
             match step {
                 Ok(Progress::NotYet) => return,
                 Ok(progress) => {

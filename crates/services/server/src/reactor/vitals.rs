@@ -22,6 +22,7 @@ impl Reactor {
         }
         let bound = Tier::Http.bound();
         vitals.of(&own, now).limit("open files", lowest_free().max(connections).min(bound), bound);
+        self.report_peers_without_tls(now, &mut vitals);
         self.threads.add_vitals(&mut vitals);
         let seconds = unix_ms.unwrap_or(0).cast_signed() / 1000;
         if let Some(credentials) = &self.credentials {

@@ -5,6 +5,7 @@
 //! (applying a configuration), `messages` (frames between agents), `network` (clients and other servers),
 //! `stores` (logs), `control` (commands), `health` and `status_port` (the status page).
 
+mod anonymous;
 pub(super) mod backups;
 mod configuration;
 mod control;

@@ -94,6 +94,7 @@ impl Chat<'_> {
         self.state.read_states.remove(&id);
         self.state.arriving.remove(&id);
         self.state.status.forget(id);
+        self.forget_exclusion(id);
         self.node.stored.set(stored_name(id), None);
         for person in self.state.present.remove(&id).unwrap_or_default() {
             if !self.is_present_anywhere(person) {
@@ -393,7 +394,9 @@ impl Chat<'_> {
                 let matches = |change: &PolicyChange| matches!(change, PolicyChange::Removed { person: other, .. } if other == person);
                 let (by, sign) = (self.setter_or_service(id, matches), if *yes { "+b" } else { "-b" });
                 modes(Arc::clone(&by), [sign.to_owned(), mask_of(*person)]);
-                if *yes {
+                if *person == self.me() {
+                    self.update_exclusion(id, events);
+                } else if *yes {
                     self.removed(id, *person, by, events);
                 } else {
                     self.admitted(id, *person, events);
@@ -401,7 +404,13 @@ impl Chat<'_> {
             }
             Change::Member { person, .. } if *person == self.me() => {}
             Change::Member { person, yes: true } => self.admitted(id, *person, events),
-            Change::Member { person, yes: false } => self.left_group(id, *person, events),
+            Change::Member { person, yes: false } if self.is_present(id, *person) => {
+                self.left_group(id, *person, events);
+            }
+            Change::Member { person, yes: false } => {
+                let (who, stamp) = (self.person(*person), Stamp { id: None, time_ms: self.unix_ms() });
+                events.send(self.listers(id, *person), Event::Parted { who, channel, why: None, stamp });
+            }
         }
     }
 
@@ -409,32 +418,28 @@ impl Chat<'_> {
         person == self.me() || self.state.present.get(&id).is_some_and(|people| people.contains(&person))
     }
 
+    /// The clients that list another user among a group's members. Only web clients list offline members.
+    fn listers(&self, id: GroupId, person: PersonId) -> Vec<Conn> {
+        let mut viewers = self.state.viewers(id);
+        viewers.retain(|conn| *conn >= WEB_CLIENTS_FROM || self.is_present(id, person));
+        viewers
+    }
+
     fn removed(&mut self, id: GroupId, person: PersonId, by: Arc<ovid_irc::Person>, events: &mut Events) {
-        let Some(channel) = self.channel_name(id).filter(|_| self.is_present(id, person)) else { return };
+        let Some(channel) = self.channel_name(id) else { return };
         let (nick, why) = (Arc::clone(&self.person(person).nick), "removed from the group".into());
-        events.send(self.state.viewers(id), Event::Kicked { by, nick, channel, why });
-        if person == self.me() {
-            for session in self.state.sessions.values_mut() {
-                session.hidden.insert(id);
-            }
-        } else if let Some(people) = self.state.present.get_mut(&id) {
-            people.remove(&person);
-            if !self.is_present_anywhere(person) {
-                self.state.people.remove(&person);
-            }
+        events.send(self.listers(id, person), Event::Kicked { by, nick, channel, why });
+        if self.state.present.get_mut(&id).is_some_and(|people| people.remove(&person))
+            && !self.is_present_anywhere(person)
+        {
+            self.state.people.remove(&person);
         }
     }
 
     fn admitted(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
-        if person == self.me() {
-            for conn in self.state.all() {
-                self.unhide(conn, id, events);
-            }
-        } else {
-            let known = self.node.group(id).and_then(|group| group.follower().people().get(person));
-            if known.is_some_and(|known| known.is_online) {
-                self.user_joined(id, person, events);
-            }
+        let known = self.node.group(id).and_then(|group| group.follower().people().get(person));
+        if known.is_some_and(|known| known.is_online) {
+            self.user_joined(id, person, events);
         }
     }
 

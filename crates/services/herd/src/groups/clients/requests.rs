@@ -11,9 +11,9 @@ use super::{Chat, Session, Writer};
 use crate::groups::group::INVITATION_PREFIX;
 use crate::groups::message::{GroupId, Kind as HerdKind};
 use crate::groups::names;
-use crate::groups::node::CommandError;
+use crate::groups::node::{CommandError, Exclusion};
 use crate::groups::person::PersonId;
-use crate::groups::policy::{FOR_GOOD, PolicyChange};
+use crate::groups::policy::{FOR_GOOD, PolicyChange, PolicyError};
 use crate::groups::presence::AWAY_BYTES_MAX;
 
 const NO_ACCOUNTS: &str = "This node belongs to one person, and has no accounts";
@@ -121,6 +121,7 @@ impl Chat<'_> {
             }
             Request::History(wanted) => self.history(wanted, events),
             Request::Targets { after_ms, before_ms, limit } => {
+                self.tell_exclusions(client, events);
                 events.reply(Event::Targets(self.targets((after_ms, before_ms), limit)));
             }
             Request::Read { target, upto_ms } => self.read_until(&target, upto_ms),
@@ -151,9 +152,7 @@ impl Chat<'_> {
             events.reply(Event::Remark(text));
         }
         let mut session = Session { is_registered: true, ..Session::default() };
-        let me = self.me();
-        let removed = self.node.groups().filter(|(_, group)| group.follower().policy().is_removed(me));
-        session.hidden = removed.map(|(id, _)| id).collect();
+        session.hidden = self.state.excluded.keys().copied().collect();
         let groups = self.node.groups().map(|(id, _)| id).filter(|id| !session.hidden.contains(id));
         let groups: Vec<GroupId> = groups.collect();
         if client >= WEB_CLIENTS_FROM {
@@ -166,6 +165,7 @@ impl Chat<'_> {
             }
         } else {
             self.greet_with_status(client, events);
+            self.tell_exclusions(client, events);
             session.unshown = groups.into_iter().collect();
         }
         self.state.sessions.insert(client, session);
@@ -233,14 +233,13 @@ impl Chat<'_> {
         let invitation = key.or_else(|| self.find_invitation(name));
         let id = self.node.follow(self.now, invitation.as_deref().unwrap_or(name));
         let id = id.map_err(|error| (channel.to_owned(), error))?;
-        if self.node.group(id).is_some_and(|group| group.follower().policy().is_removed(self.me())) {
-            events.numeric(
-                474,
-                &[channel],
-                "You were removed from this group; a moderator can let you in again",
-            );
-        } else {
-            self.unhide(client, id, events);
+        match self.node.exclusion(id) {
+            Some(Exclusion::Removed) => {
+                let text = "You were removed from this group; a moderator can let you in again";
+                events.numeric(474, &[channel], text);
+            }
+            Some(_) => refuse(channel, &PolicyError::Closed.into(), events),
+            None => self.unhide(client, id, events),
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use super::people::SERVICE;
 use crate::groups::group::{Access, INVITATION_PREFIX};
 use crate::groups::message::{GroupId, TEXT_BYTES_MAX};
 use crate::groups::person::PersonId;
+use crate::groups::policy::Role;
 
 impl Chat<'_> {
     /// The channel name of a group, or `None` for a direct conversation.
@@ -49,12 +50,14 @@ impl Chat<'_> {
             topic,
             modes: vec![modes.to_owned()],
             created_ms: 0,
-            members: 1 + self.state.present.get(&id).map_or(0, SortedSet::len),
+            members: usize::from(group.role(self.me()) != Role::Outsider)
+                + self.state.present.get(&id).map_or(0, SortedSet::len),
             is_secret,
             joined: self.state.sessions.get(&client).is_some_and(|session| !session.hidden.contains(&id)),
         })
     }
 
+    /// The local user, and then the others who are online.
     fn people_in(&self, id: GroupId) -> impl Iterator<Item = PersonId> {
         let present = self.state.present.get(&id).into_iter().flatten().copied();
         std::iter::once(self.me()).chain(present)
@@ -87,17 +90,22 @@ impl Service for Chat<'_> {
     }
 
     fn members(&self, client: Conn, channel: &str) -> Vec<Member> {
-        let Some(id) = self.find_channel(channel) else { return Vec::new() };
+        let id = self.find_channel(channel).filter(|id| !self.state.excluded.contains_key(id));
+        let Some(id) = id else { return Vec::new() };
         let member =
             |person| Member { person: self.person(person), prefixes: self.prefixes(id, person).into() };
         // IRC's `NAMES` lists only online users, so only web clients get the offline members.
         let all = if client >= WEB_CLIENTS_FROM { self.node.members(id) } else { Vec::new() };
         let absent = all.iter().map(|member| member.person).filter(|person| !self.is_present(id, *person));
-        self.people_in(id).chain(absent).map(member).collect()
+        // An IRC client expects its own name, even while the user waits to be admitted.
+        let is_waiting = self.node.group(id).is_some_and(|group| group.role(self.me()) == Role::Outsider);
+        let present = self.people_in(id).skip(usize::from(is_waiting && client >= WEB_CLIENTS_FROM));
+        present.chain(absent).map(member).collect()
     }
 
     fn channels(&self, client: Conn) -> Vec<Channel> {
-        let own = self.node.groups().filter_map(|(id, _)| self.info(client, id));
+        let own = self.node.groups().filter(|(id, _)| !self.state.excluded.contains_key(id));
+        let own = own.filter_map(|(id, _)| self.info(client, id));
         // This node does not know the members of groups that it does not follow.
         let others = self.state.listed.iter().filter(|name| self.node.find_group(name).is_err());
         let others = others.map(|name| Channel {
@@ -122,7 +130,10 @@ impl Service for Chat<'_> {
 
     fn channels_of(&self, _: Conn, person: &Person) -> Vec<(String, Arc<str>)> {
         let Some(person) = self.find_person(&person.nick) else { return Vec::new() };
-        let groups = self.node.groups().filter(|(id, _)| self.is_present(*id, person));
+        let groups = self
+            .node
+            .groups()
+            .filter(|(id, _)| self.is_present(*id, person) && !self.state.excluded.contains_key(id));
         groups
             .filter_map(|(id, _)| Some((self.prefixes(id, person).to_owned(), self.channel_name(id)?)))
             .collect()

@@ -86,8 +86,10 @@ impl Chat<'_> {
     pub(super) fn report_status(&mut self, web: &mut WebFrontEnd, events: &mut Events) {
         let mut groups = SortedSet::new();
         while let Some(event) = self.node.next_status() {
-            if let StatusEvent::Delivery(group) = event {
-                groups.insert(group);
+            match event {
+                StatusEvent::Delivery(group) => _ = groups.insert(group),
+                StatusEvent::Membership(group) => self.update_exclusion(group, events),
+                StatusEvent::Connection => {}
             }
         }
         let connection = self.node.connection();

@@ -62,7 +62,7 @@ impl Node {
         })
     }
 
-    fn revocation_warning(&self) -> String {
+    pub(super) fn revocation_warning(&self) -> String {
         let warning = "waiting: this node is not connected, so the other members do not know of this yet";
         if self.connection().is_connected { String::new() } else { warning.to_owned() }
     }
@@ -71,7 +71,7 @@ impl Node {
         let (name, option) = split(rest);
         let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
         let group = self.group(id).ok_or(CommandError::NotFollowed).map_err(text_of)?;
-        let is_moderator = group.role(person) == Role::Moderator;
+        let is_moderator = group.follower().policy().listed_role(person) == Role::Moderator;
         let change = match verb {
             "mute" if option.is_empty() => PolicyChange::Muted { person, until_ms: FOR_GOOD },
             "mute" => {

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Reader};
-use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 
 use super::{EXPIRE_PERIOD, Follower, FollowerEvent, Me, PERIOD_ALONE, Transmission};
@@ -13,7 +12,7 @@ use crate::groups::group::Access;
 use crate::groups::history::Refused;
 use crate::groups::message::{Message, MessageId};
 use crate::groups::packet::Packet;
-use crate::groups::policy::{self, GroupPolicy, Setting};
+use crate::groups::policy::{self, Setting};
 use crate::groups::presence::{Change, Presence};
 
 /// The maximum number of settings per packet.
@@ -179,9 +178,6 @@ impl Follower {
     }
 
     pub(super) fn take_settings(&mut self, at: Moment, settings: Vec<Setting>) {
-        let authors: SortedSet<_> = settings.iter().map(|setting| setting.author).collect();
-        let left = |policy: &GroupPolicy| authors.iter().map(|it| policy.left_at_ms(*it)).collect::<Vec<_>>();
-        let had_left = left(&self.policy);
         let changes = self.policy.merge(settings, at.unix_ms);
         self.mail.has_changed = true;
         for change in &changes.list {
@@ -194,7 +190,7 @@ impl Follower {
                 self.history.drop_author(*person);
             }
         }
-        if changes.is_news || left(&self.policy) != had_left {
+        if changes.is_news {
             self.events.push_back(FollowerEvent::Charter(changes.list));
         }
     }

@@ -91,7 +91,8 @@ impl Follower {
             Access::Direct { people, .. } => Some([people.0, people.1]),
             _ => None,
         };
-        let others = pair.into_iter().flatten().chain(self.policy.recipients()).filter(move |it| *it != me);
+        let members = self.policy.members().keys().copied();
+        let others = pair.into_iter().flatten().chain(members).filter(move |it| *it != me);
         others.map(|person| (person, self.mail.receipts.get(&person).map_or(&[][..], Vec::as_slice)))
     }
 

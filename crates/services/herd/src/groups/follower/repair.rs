@@ -210,8 +210,9 @@ impl Follower {
         }
     }
 
+    /// A leaver needs no vouch, because their last messages may still be in their outbox.
     fn needs_vouch(&self, at: Moment, message: &Message) -> bool {
-        self.group.is_private() && !self.policy.may_write(message.id.stream.author, at.unix_ms)
+        self.group.is_private() && !self.policy.is_unrestricted(message.id.stream.author, at.unix_ms)
     }
 
     /// Whether a message from anti-entropy or mail may be accepted. Its author must have had write permission
@@ -271,8 +272,9 @@ impl Follower {
         // clock is behind. It may be accepted later, so its successors must keep waiting for it.
         let is_acceptable =
             |it: &Message| self.is_credible(at, it) && it.time_ms <= at.unix_ms + AHEAD_MS_MAX;
-        let is_settled = is_settled
-            && messages.iter().all(|it| self.policy.is_removed(it.id.stream.author) || is_acceptable(it));
+        let is_gone = |author| self.policy.is_removed(author) || self.policy.has_left(author);
+        let is_settled =
+            is_settled && messages.iter().all(|it| is_gone(it.id.stream.author) || is_acceptable(it));
         let new = messages.into_iter().filter(|message| self.take(at, message.clone(), true)).count();
         if new > 0 {
             self.repair.ask_others(from);

@@ -26,7 +26,7 @@ use crate::groups::stored::read;
 /// The initial backoff between searches for a group's followers. It grows to `SEARCH_BACKOFF_ALONE` while the
 /// node has no neighbour in the group, and to `SEARCH_BACKOFF_LINKED` once it has one.
 pub(super) const SEARCH_BACKOFF_FIRST: Duration = Duration::from_secs(1);
-const SEARCH_BACKOFF_ALONE: Duration = Duration::from_secs(30);
+pub(super) const SEARCH_BACKOFF_ALONE: Duration = Duration::from_secs(30);
 const SEARCH_BACKOFF_LINKED: Duration = Duration::from_secs(300);
 /// The rate limit on searches, across all groups.
 const SEARCHES_PER_SECOND: u32 = 4;
@@ -67,22 +67,33 @@ impl Node {
         }
     }
 
-    /// Publishes this node's address as a follower of a group.
+    /// Publishes this node as a follower of a group, and the name of a public group.
     pub(super) fn publish_group(&mut self, now: Time, id: GroupId) {
-        let address = self.address().encoded();
+        self.publish_address(now, id);
         let (Some(dht), Some(group)) = (&mut self.dht, self.groups.get(&id)) else { return };
-        // This cannot fail, because the DHT's limit on published values exceeds the node's limit on groups.
-        let _ = dht.publish(now, key_of(id), 0, address.into(), LIFETIME);
         let group = group.follower.group();
         if !group.is_sealed() {
             let _ = dht.list_group(now, group.name());
         }
     }
 
+    pub(super) fn publish_address(&mut self, now: Time, id: GroupId) {
+        let address = self.address().encoded();
+        let Some(dht) = &mut self.dht else { return };
+        // This cannot fail, because the DHT's limit on published values exceeds the node's limit on groups.
+        let _ = dht.publish(now, key_of(id), 0, address.into(), LIFETIME);
+    }
+
     pub(super) fn withdraw_group(&mut self, now: Time, id: GroupId, group: &Group) {
+        self.withdraw_address(now, id);
+        if let Some(dht) = &mut self.dht {
+            dht.unlist_group(now, group.follower.group().name());
+        }
+    }
+
+    pub(super) fn withdraw_address(&mut self, now: Time, id: GroupId) {
         let Some(dht) = &mut self.dht else { return };
         dht.withdraw(now, key_of(id), 0);
-        dht.unlist_group(now, group.follower.group().name());
         let own: Vec<Search> =
             self.searches.iter().filter(|(_, of)| **of == id).map(|(search, _)| *search).collect();
         for search in own {
@@ -108,6 +119,10 @@ impl Node {
         group.search_backoff = (group.search_backoff * 2)
             .min(backoff_max.max(Duration::from_secs(1) * groups / SEARCHES_PER_SECOND));
         group.find_at = now + self.rng.duration(group.search_backoff * 3 / 4, group.search_backoff * 5 / 4);
+        self.search_followers(now, id);
+    }
+
+    pub(super) fn search_followers(&mut self, now: Time, id: GroupId) {
         if let Some(search) = self.dht.as_mut().and_then(|dht| dht.find(now, key_of(id)).ok()) {
             self.searches.insert(search, id);
         }
@@ -117,10 +132,8 @@ impl Node {
         if let Some(dht) = &mut self.dht {
             dht.handle(now, DhtInput::Datagram { from, bytes });
             // A datagram does not prove that messages can be delivered, since NATs may pass UDP but block
-            // TCP. A node that has relays therefore counts only datagrams from those relays. These datagrams
-            // matter if a relay's node runs an older version that does not support relaying.
-            if self.relays.addresses().next().is_none() || self.relays.addresses().any(|relay| relay == from)
-            {
+            // TCP. A node that has relays therefore counts only its connections.
+            if self.relays.addresses().next().is_none() {
                 self.dht_heard_at = dht.has_joined().then_some(now);
             }
         }
@@ -195,6 +208,7 @@ impl Node {
             }
             self.plan(id);
         }
+        self.departures.values_mut().for_each(|departure| departure.find_at = now);
     }
 
     fn followers_found(&mut self, now: Time, search: Search, values: &[Found]) {
@@ -205,11 +219,12 @@ impl Node {
 
     /// Joins a group's overlay through some of the nodes in `others`.
     pub(crate) fn join_followers(&mut self, now: Time, id: GroupId, mut others: Vec<SocketAddr>) {
-        let Some(group) = self.groups.get(&id) else { return };
+        let member = self.groups.get(&id).map(|group| group.member);
+        let Some(member) = member.or_else(|| Some(self.departures.get(&id)?.member)) else { return };
         let own = self.address();
         others.retain(|address| *address != own);
         self.rng.shuffle(&mut others);
-        self.members.act(group.member, |member| {
+        self.members.act(member, |member| {
             // If the node already has a neighbour, one contact is enough to reconnect a separated part of the
             // overlay.
             let asked = if member.peers().is_empty() { ASKED_MAX } else { 1 };

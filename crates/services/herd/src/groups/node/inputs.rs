@@ -35,7 +35,8 @@ impl Node {
         self.start_discovery(now, &former);
         self.restore(now, &former);
         self.for_clients = former;
-        self.for_clients.retain(|name, _| name.starts_with("seen/") || name == "logged-out");
+        self.for_clients
+            .retain(|name, _| name.starts_with("seen/") || name.starts_with("told/") || name == "logged-out");
         self.settle(now);
     }
 
@@ -89,6 +90,7 @@ impl Node {
             self.requests.push_back(NetworkRequest::Datagram { port: LAN, to: GROUP.into(), bytes });
         }
         self.members.timeout(now);
+        self.departures_timeout(now);
         if self.redate_at.take_if(|due| *due <= now).is_some() {
             self.redate(now, true);
         }
@@ -135,6 +137,7 @@ impl Node {
                 self.relays.deadline(),
                 self.list_at,
                 self.budget.deadline(),
+                self.departures.values().map(|departure| departure.find_at).min(),
             ])
             .flatten()
             .min()
@@ -158,7 +161,10 @@ impl Node {
         while let Some((member, event)) = self.members.next_event() {
             let Some(id) = self.by_member.get(&member).copied() else { continue };
             let at = self.at(now);
-            let Some(group) = self.groups.get_mut(&id) else { continue };
+            let Some(group) = self.groups.get_mut(&id) else {
+                self.departure_event(now, id, &event);
+                continue;
+            };
             match event {
                 MemberEvent::LinkUp(peer) => group.follower.link_up(at, &self.me, peer),
                 MemberEvent::LinkDown(peer, why) => {
@@ -281,6 +287,7 @@ impl Node {
             FollowerEvent::Charter(changes) => {
                 self.store_settings(id);
                 self.note_members(id);
+                self.status.insert(StatusEvent::Membership(id));
                 self.list_at.get_or_insert(now + MAIL_DELAY);
                 let changes = changes.into_iter().map(|change| NodeEvent::Charter { group: id, change });
                 self.events.extend(changes);

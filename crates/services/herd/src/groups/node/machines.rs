@@ -1,6 +1,6 @@
 //! Shares a user's groups and conversations among that user's machines. Each machine stores its group list at
 //! its relays, in a topic that is derived from the user's secret key. It also follows the groups in the other
-//! machines' lists. Leaving a group affects only one machine.
+//! machines' lists. Leaving a public group or a conversation affects only one machine.
 //!
 //! The list includes labels (local group names) and nicknames, because each machine assigns them first come,
 //! first served. Without them, a name that means a private group or a friend on one machine could mean a

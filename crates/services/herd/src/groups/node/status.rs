@@ -38,11 +38,22 @@ pub(crate) enum Delivery {
     Delivered { to: usize, of: usize },
 }
 
-/// Signals that the connection state, or a delivery state in a group, may have changed.
+/// Signals that the connection state, or a delivery state or the user's membership in a group, may have
+/// changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StatusEvent {
     Connection,
     Delivery(GroupId),
+    Membership(GroupId),
+}
+
+/// Why the user is not a member of a group that this node follows, and will not become one by waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exclusion {
+    Removed,
+    /// The user has left on another machine.
+    Left,
+    InvitationClosed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +135,17 @@ impl Node {
         people.into_iter().map(member).collect()
     }
 
+    pub(crate) fn exclusion(&self, id: GroupId) -> Option<Exclusion> {
+        let (policy, me) = (self.groups.get(&id)?.follower.policy(), self.me.identity.id());
+        if policy.is_removed(me) {
+            Some(Exclusion::Removed)
+        } else if policy.is_turned_away(me) {
+            Some(Exclusion::InvitationClosed)
+        } else {
+            (policy.has_left(me) && policy.application(me).is_none()).then_some(Exclusion::Left)
+        }
+    }
+
     /// A sentence that says who can read a group.
     pub(crate) fn about(&self, id: GroupId) -> String {
         let Some(group) = self.groups.get(&id) else { return String::new() };
@@ -143,11 +165,13 @@ impl Node {
         }
         let inviter = invitations.find(|(_, invitation)| invitation.group() == policy.group());
         let inviter = inviter.map_or_default(|(from, _)| format!(". {} invited you", self.name_of(from)));
-        let standing = match group.role(me) {
-            Role::Outsider if policy.is_removed(me) => ". You were removed from it",
-            Role::Outsider if policy.application(me).is_some() => NOT_ADMITTED,
-            Role::Outsider => ". You are not a member: ask for a new invitation",
-            _ => "",
+        let standing = match self.exclusion(id) {
+            Some(Exclusion::Removed) => ". You were removed from it",
+            Some(Exclusion::Left) => ". You have left it: to return, ask for a new invitation",
+            Some(Exclusion::InvitationClosed) => ". Your invitation is closed: ask for a new invitation",
+            None if group.role(me) != Role::Outsider => "",
+            None if policy.application(me).is_some() => NOT_ADMITTED,
+            None => ". You are not a member: ask for a new invitation",
         };
         format!("{label} is private: only its members can read it{inviter}{standing}")
     }

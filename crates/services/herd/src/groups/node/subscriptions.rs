@@ -10,13 +10,16 @@ use ovid_agent::codec::{Encoded, Reader};
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::time::Time;
 use ovid_log::values::under;
-use ovid_overlay::{MemberSettings, Options};
+use ovid_overlay::{MemberId, MemberSettings, Options};
 
 use super::discovery::SEARCH_BACKOFF_FIRST;
 use super::invitations::limited_name;
 use super::relaying::receipts_name;
 use super::writes::News;
-use super::{CommandError, Contact, GROUPS_MAX, Group, GroupRecord, Limited, Node, NodeEvent, StatusEvent};
+use super::{
+    CommandError, Contact, DepartureRecord, GROUPS_MAX, Group, GroupRecord, Limited, Node, NodeEvent,
+    StatusEvent,
+};
 use crate::groups::follower::Follower;
 use crate::groups::group::{Access, GroupRef, GroupSecret, INVITATION_PREFIX, Invitation, InvitationError};
 use crate::groups::message::{GroupId, Message, MessageId};
@@ -46,6 +49,8 @@ impl Node {
                 .filter(|_| !policy.is_removed(self.me.identity.id()))
             {
                 Some(invitation) => self.follow_invitation(now, &invitation),
+                // The user has left on another machine.
+                None if policy.has_left(self.me.identity.id()) => self.introduce(now, id, None).map(|()| id),
                 None => Ok(id),
             };
         }
@@ -134,7 +139,13 @@ impl Node {
         let label = self.free_label(label);
         let record = GroupRecord { group: group.clone(), label: label.clone() };
         self.stored.set(group_name(id), Some(record.encoded().into()));
+        let departure = self.end_departure(now, id);
         self.add(now, group, label, nodes)?;
+        let at = self.at(now);
+        // The return must be dated after the departure, which may be on its way through a relay.
+        if let (Some(settings), Some(group)) = (departure, self.groups.get_mut(&id)) {
+            group.follower.publish_settings(at, settings);
+        }
         self.set_abandoned(id, false);
         self.announce_in(now, id);
         self.events.push_back(NodeEvent::Followed(id));
@@ -165,16 +176,7 @@ impl Node {
         nodes: &[SocketAddr],
     ) -> Result<(), CommandError> {
         let id = group.id();
-        let settings = MemberSettings {
-            advertise: Some(self.address()),
-            contacts: nodes.iter().copied().map(BoxAddress::new).collect(),
-            overlay: to_base32(&id.0),
-            tls: self.tls_links,
-            options: Options::default(),
-            ..MemberSettings::new(self.settings.at)
-        };
-        let (seed, calendar) = (self.rng.number(), self.clock.calendar());
-        let member = self.members.add(settings, seed, calendar).ok_or(CommandError::TooManyGroups)?;
+        let member = self.join_overlay(id, nodes).ok_or(CommandError::TooManyGroups)?;
         let is_direct = matches!(group.access(), Access::Direct { .. });
         let label: Arc<str> = if is_direct { "".into() } else { label.into() };
         let mut follower = Follower::new(
@@ -210,11 +212,24 @@ impl Node {
         Ok(())
     }
 
-    /// Unfollows a group and deletes its messages. The mail in the outbox is still delivered.
+    pub(super) fn join_overlay(&mut self, id: GroupId, nodes: &[SocketAddr]) -> Option<MemberId> {
+        let settings = MemberSettings {
+            advertise: Some(self.address()),
+            contacts: nodes.iter().copied().map(BoxAddress::new).collect(),
+            overlay: to_base32(&id.0),
+            tls: self.tls_links,
+            options: Options::default(),
+            ..MemberSettings::new(self.settings.at)
+        };
+        self.members.add(settings, self.rng.number(), self.clock.calendar())
+    }
+
+    /// Unfollows a group and deletes its messages. This ends the user's membership of a private group, on all
+    /// machines. The mail in the outbox is still delivered.
     pub(crate) fn unfollow(&mut self, now: Time, id: GroupId) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
-        group.follower.say_farewell(at, &self.me);
+        let departure = group.follower.resign(at, &self.me);
         group.follower.leave(at, &self.me);
         self.settle_group(now, id);
         self.post_mail(now, id);
@@ -224,10 +239,18 @@ impl Node {
         }
         self.left.insert(id, group.follower.written());
         self.due.remove(&(group.due_at, id));
-        self.members.remove(now, group.member);
         self.by_member.remove(&group.member);
         self.labels.remove(&group.label);
         self.withdraw_group(now, id, &group);
+        if let Some(settings) = departure {
+            self.depart(
+                now,
+                DepartureRecord { group: group.follower.group().clone(), settings },
+                group.member,
+            );
+        } else {
+            self.members.remove(now, group.member);
+        }
         for message in group.follower.history().range(Unbounded, Unbounded) {
             self.stored.set(message_name(id, message.id), None);
         }
@@ -274,6 +297,7 @@ impl Node {
                 self.restore_group(now, id, former);
             }
         }
+        self.restore_departures(now, former);
         // The node may have stopped before a new nickname had reached all private groups.
         let outdated = self.groups().filter(|(_, group)| {
             let own = group.follower.policy().members().get(&self.me.identity.id());

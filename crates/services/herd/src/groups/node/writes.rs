@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::relaying::MAIL_DELAY;
 use super::subscriptions::message_name;
-use super::{CommandError, Group, Node, NodeEvent};
+use super::{CommandError, Group, Node, NodeEvent, StatusEvent};
 use crate::groups::group::Invitation;
 use crate::groups::history::Run;
 use crate::groups::message::{Content, GroupId, Kind, Message, MessageId, Place};
@@ -266,6 +266,7 @@ impl Node {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
         group.follower.introduce(at, &self.me, invitation)?;
+        self.status.insert(StatusEvent::Membership(id));
         self.settle_group(now, id);
         Ok(())
     }
@@ -289,6 +290,8 @@ impl Node {
         self.budget.spend(now, GROUP_COST);
         match news {
             News::Presence => self.announce_in(now, id),
+            // A new membership setting would be a request to return.
+            News::Nick if self.exclusion(id).is_some() => {}
             // Ignore errors, since only private groups have a list of members.
             News::Nick => _ = self.introduce(now, id, None),
         }

@@ -35,7 +35,7 @@ impl GroupPolicy {
             )
         });
         let latest_ms = revocations.map(|setting| setting.time_ms).max().unwrap_or(0);
-        Revocations { latest_ms, removed: self.view.epoch.removed.clone() }
+        Revocations { latest_ms, removed: Mark::of_latest(self.view.removals()) }
     }
 
     /// For each revocation, the invitation that it closes (`None` for all invitations) and its time.
@@ -65,7 +65,16 @@ impl GroupPolicy {
         let is_pending = self.role(person) == Role::Outsider
             && !self.is_removed(person)
             && !self.is_closed(self.own_ticket(person)?.invitation);
-        self.settings.get(&(Register::Member(person), person)).filter(|_| is_pending).map(|it| &it.setting)
+        let request = &self.settings.get(&(Register::Member(person), person))?.setting;
+        (is_pending && request.time_ms >= self.after_departure_ms(person)).then_some(request)
+    }
+
+    /// Whether an outsider has asked to join with an invitation that is closed.
+    pub(in crate::groups) fn is_turned_away(&self, person: PersonId) -> bool {
+        let request = self.settings.get(&(Register::Member(person), person));
+        self.role(person) == Role::Outsider
+            && request.is_some_and(|it| it.setting.time_ms >= self.after_departure_ms(person))
+            && self.own_ticket(person).is_some_and(|ticket| self.is_closed(ticket.invitation))
     }
 
     /// The settings by others on which a user's permission to write depends.
@@ -100,7 +109,9 @@ impl GroupPolicy {
         let own = self.settings.get(&(register, person)).map(|stored| &stored.setting);
         match &own.or_else(|| self.settings().find(|setting| setting.ruling.register() == register))?.ruling {
             PolicyChange::Member { box_key, nick, .. } => {
-                Some(PolicyChange::Member { person, box_key: *box_key, nick: nick.clone(), ticket: None })
+                // The ticket shows that the admission also holds for a user who has left.
+                let ticket = self.own_ticket(person);
+                Some(PolicyChange::Member { person, box_key: *box_key, nick: nick.clone(), ticket })
             }
             _ => None,
         }

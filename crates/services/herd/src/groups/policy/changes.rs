@@ -4,7 +4,7 @@
 use thiserror::Error;
 
 use super::setting::{PolicyChange, Register, Setting, Ticket};
-use super::{GroupPolicy, Member, Role, Version};
+use super::{GroupPolicy, Role, Version};
 use crate::groups::group::{Access, Invitation};
 use crate::groups::person::{Identity, PersonId};
 
@@ -92,15 +92,18 @@ impl GroupPolicy {
         if self.is_removed(me.id()) {
             return Err(PolicyError::Removed);
         }
-        let is_member = self.role(me.id()) != Role::Outsider;
-        if !is_member && ticket.is_none_or(|ticket| self.view.closed.contains(&ticket.invitation)) {
+        let needs_ticket = match self.listed_role(me.id()) {
+            Role::Founder | Role::Moderator => false,
+            Role::Member => self.resigned_at_ms(me.id()).is_some(),
+            Role::Outsider => true,
+        };
+        if needs_ticket && ticket.is_none_or(|ticket| self.view.closed.contains(&ticket.invitation)) {
             return Err(if ticket.is_some() { PolicyError::Closed } else { PolicyError::Outsider });
         }
         let (person, box_key, nick) = (me.id(), me.box_key(), nick.to_owned());
         let change = PolicyChange::Member { person, box_key, nick, ticket };
         check_text(&change)?;
-        let after_farewell_ms = self.left_at_ms(person).map_or(0, |left_ms| left_ms + 1);
-        Ok(self.sign(me, now_ms.max(after_farewell_ms), change))
+        Ok(self.sign(me, now_ms, change))
     }
 
     pub(super) fn own_ticket(&self, person: PersonId) -> Option<Ticket> {
@@ -134,16 +137,16 @@ impl GroupPolicy {
                 Err(PolicyError::Outsider)
             }
             PolicyChange::Removed { person, yes: true } | PolicyChange::Muted { person, .. }
-                if self.role(person) == Role::Founder =>
+                if self.listed_role(person) == Role::Founder =>
             {
                 Err(PolicyError::AgainstFounder)
             }
             PolicyChange::Removed { person, yes: true }
-                if self.role(person) == Role::Moderator && role != Role::Founder =>
+                if self.listed_role(person) == Role::Moderator && role != Role::Founder =>
             {
                 Err(PolicyError::AgainstModerator)
             }
-            PolicyChange::Muted { person, .. } if self.role(person) == Role::Moderator => {
+            PolicyChange::Muted { person, .. } if self.listed_role(person) == Role::Moderator => {
                 Err(PolicyError::MuteModerator)
             }
             PolicyChange::Invitation { .. } | PolicyChange::Member { .. } if !is_private => {
@@ -165,7 +168,7 @@ impl GroupPolicy {
     fn with_implied_changes(&self, change: PolicyChange) -> Vec<PolicyChange> {
         match change {
             PolicyChange::Removed { person, yes: true } => {
-                let is_moderator = self.role(person) == Role::Moderator;
+                let is_moderator = self.listed_role(person) == Role::Moderator;
                 let mut changes = if is_moderator { self.dismissal(person, true) } else { Vec::new() };
                 // Close all invitations, because the removed user may know them and could rejoin under a new
                 // identity.
@@ -176,7 +179,7 @@ impl GroupPolicy {
                 changes.extend(closings);
                 changes
             }
-            PolicyChange::Moderator { person, yes: false } if self.role(person) == Role::Moderator => {
+            PolicyChange::Moderator { person, yes: false } if self.listed_role(person) == Role::Moderator => {
                 self.dismissal(person, true)
             }
             // The removal has closed the invitation on which the user's membership depended.
@@ -246,25 +249,31 @@ impl GroupPolicy {
             after.keep(setting);
         }
         after.refresh();
-        let is_lost = |person| !after.view.members.contains_key(&person) && !after.is_removed(person);
-        let lost = self.view.members.iter().filter(|(person, _)| is_lost(**person));
-        lost.map(|(person, Member { box_key, nick })| PolicyChange::Member {
-            person: *person,
-            box_key: *box_key,
-            nick: nick.clone(),
-            ticket: None,
+        let members = self.view.members.keys().filter(|person| !after.view.members.contains_key(*person));
+        let leavers = self.view.left.keys().filter(|person| !after.view.is_listed(**person));
+        let lost = members.chain(leavers).filter(|person| !after.is_removed(**person));
+        lost.filter_map(|&person| {
+            let mut change = self.admission(person)?;
+            // With a ticket, this would bring back a user who has left, even without this node's knowledge.
+            let has_returned = self.after_departure_ms(person) > 0 && !self.has_left(person);
+            if let PolicyChange::Member { ticket, .. } = &mut change {
+                ticket.take_if(|_| !has_returned);
+            }
+            Some(change)
         })
         .collect()
     }
 
     /// Signs a change with a timestamp later than that of every valid setting for the same register (the
-    /// piece of state that the change writes).
+    /// piece of state that the change writes). A membership is also later than the user's last departure.
     pub(super) fn sign(&self, me: &Identity, now_ms: u64, change: PolicyChange) -> Setting {
         let register = change.register();
         let before = self.settings.range((register, PersonId([0; 32]))..=(register, PersonId([255; 32])));
         let counting = before.filter(|((register, author), _)| self.counts(*register, *author));
         let latest = counting.map(|(_, stored)| stored.setting.time_ms + 1).max();
-        Setting::new(self.id, me, now_ms.max(latest.unwrap_or(0)), change)
+        let returns_ms =
+            if let Register::Member(person) = register { self.after_departure_ms(person) } else { 0 };
+        Setting::new(self.id, me, now_ms.max(latest.unwrap_or(0)).max(returns_ms), change)
     }
 }
 
@@ -318,7 +327,7 @@ impl Draft<'_> {
                 *until_ms > self.now_ms && view.muted_until(*person) == *until_ms
             }
             PolicyChange::Topic(_) => true,
-            PolicyChange::Member { person, .. } => view.members.contains_key(person),
+            PolicyChange::Member { person, .. } => view.is_listed(*person),
         }
     }
 

@@ -160,6 +160,11 @@ impl Ticket {
 }
 
 impl Register {
+    /// Whether this register holds a user's membership or [departure](super::farewell).
+    pub(super) fn is_about(self, person: PersonId) -> bool {
+        [Self::Member(person), Self::Muted(person), Self::Invitation(person)].contains(&self)
+    }
+
     /// How many registers of this kind are kept per author. The most recently written ones are kept.
     pub(super) fn limit(self) -> usize {
         match self {

@@ -304,9 +304,36 @@ fn effective_settings_are_renewed_before_the_limit_evicts_them() {
     assert_eq!(policy.settings().count() as u64, limit);
 }
 
+#[test]
+fn only_a_resignation_keeps_a_leaver_from_returning_without_an_invitation() {
+    let [ann, ben, ..] = people();
+    // Version 0.7 writes only the farewell.
+    for is_final in [false, true] {
+        let mut policy = private();
+        let invitation = policy.invite(&ann, 50);
+        policy.join(&ben, "ben", &invitation);
+        let mut unaware = policy.clone();
+        policy.merge(policy.departure(&ben, NOW + 1).into_iter().skip(usize::from(!is_final)), NOW);
+        assert_ne!(policy.epoch().tag, unaware.epoch().tag);
+        assert_eq!(policy.epoch().removed, [Mark::of(ben.id())]);
+        assert!(!policy.revocations().exceed(&unaware.revocations()), "limited invitations stay open");
+
+        // A moderator who has not heard of the departure re-signs the membership.
+        let request = unaware.introduce(&ben, NOW + 3, "ben", None).expect("a member");
+        let key = Identity::of_seed([50; 32]).id();
+        unaware.change_policy(&ann, NOW + 2, PolicyChange::Invitation { key, is_open: false });
+        policy.exchange(&mut unaware);
+        assert_eq!(policy.nicks(), ["ann"]);
+        assert!(policy.could_write(ben.id(), NOW + 1));
+        assert_eq!(policy.could_write(ben.id(), NOW + 2), !is_final);
+        policy.accept(request, NOW).expect("genuine");
+        assert_eq!(policy.has_left(ben.id()), is_final);
+    }
+}
+
 /// A random change by a random user at a random follower.
 fn step() -> impl Strategy<Value = (usize, usize, usize, u8, u64)> {
-    (0..3_usize, 0..5_usize, 0..5_usize, 0..10_u8, 0..4_u64)
+    (0..3_usize, 0..5_usize, 0..5_usize, 0..11_u8, 0..4_u64)
 }
 
 fn change(person: &Identity, kind: u8) -> PolicyChange {
@@ -337,6 +364,8 @@ proptest! {
             let (policy, author, now) = (&mut followers[at], &people[author], NOW + later);
             let settings = if kind == 9 {
                 policy.introduce(author, now, "new", Some(&invitation)).into_iter().collect()
+            } else if kind == 10 {
+                policy.departure(author, now)
             } else {
                 policy.set(author, now, change(&people[person], kind)).unwrap_or_default()
             };

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use sha2::{Digest, Sha256};
 
+use super::farewell::Departure;
 use super::setting::{PolicyChange, Register};
 use super::{Change, Epoch, Member, Stored, Version};
 use crate::groups::person::PersonId;
@@ -17,6 +18,8 @@ pub(super) struct View {
     pub topic: Option<(Version, String)>,
     pub topic_author: Option<PersonId>,
     pub members: BTreeMap<PersonId, Member>,
+    /// The users who would be members if they had not left. They and the members are *listed*.
+    pub left: BTreeMap<PersonId, Departure>,
     /// Maps each member who was admitted only by an invitation to that invitation's key.
     pub newcomers: BTreeMap<PersonId, PersonId>,
     pub epoch: Epoch,
@@ -60,9 +63,24 @@ impl View {
         }
         for (person, candidate) in candidates {
             view.add_candidate(person, &candidate);
+            if let Some(departure) = view.departure(settings, person)
+                && view.members.remove(&person).is_some()
+            {
+                view.left.insert(person, departure);
+                narrowing.update(departure.version.1);
+            }
         }
-        view.epoch = Epoch::new(narrowing.finalize().into(), view.removals());
+        let departures = view.left.iter().map(|(person, departure)| (departure.version, *person));
+        view.epoch = Epoch::new(narrowing.finalize().into(), view.removals().chain(departures));
         view
+    }
+
+    pub(super) fn is_listed(&self, person: PersonId) -> bool {
+        self.members.contains_key(&person) || self.left.contains_key(&person)
+    }
+
+    pub(super) fn is_open(&self, invitation: PersonId) -> bool {
+        self.opened.contains(&invitation) && !self.closed.contains(&invitation)
     }
 
     pub(super) fn can_moderate(&self, person: PersonId) -> bool {
@@ -175,7 +193,7 @@ impl View {
         }
         if candidate.named.is_none() {
             let Some(invitation) = ticket.map(|ticket| ticket.invitation) else { return };
-            if !self.opened.contains(&invitation) || self.closed.contains(&invitation) {
+            if !self.is_open(invitation) {
                 return;
             }
             self.newcomers.insert(person, invitation);
@@ -183,13 +201,9 @@ impl View {
         self.members.insert(person, Member { box_key: *box_key, nick: nick.clone() });
     }
 
-    /// The removed users, most recent first.
-    fn removals(&self) -> Vec<PersonId> {
-        let mut removals: Vec<_> =
-            self.removed.iter().map(|(person, (version, _))| (*version, *person)).collect();
-        removals.retain(|(_, person)| self.is_removed(*person));
-        removals.sort_unstable_by(|one, other| other.cmp(one));
-        removals.into_iter().map(|(_, person)| person).collect()
+    pub(super) fn removals(&self) -> impl Iterator<Item = (Version, PersonId)> {
+        let all = self.removed.iter().map(|(person, (version, _))| (*version, *person));
+        all.filter(|(_, person)| self.is_removed(*person))
     }
 }
 

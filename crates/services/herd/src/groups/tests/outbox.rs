@@ -121,10 +121,9 @@ fn nobody_waits_for_a_member_who_has_left_until_that_member_returns() {
     let state = |nodes: &mut Nodes| {
         nodes.script(&[(ANN, "say tea more")]);
         nodes.run(5);
-        let Answer::People(people) = nodes.ask(ANN, "members tea") else { panic!("no members") };
-        (people[2].away.clone().unwrap_or_default(), nodes.states(ANN, "tea").pop().unwrap_or_default())
+        (nodes.members(ANN).len(), nodes.states(ANN, "tea").pop().unwrap_or_default())
     };
-    assert_eq!(state(&mut nodes), ("left".to_owned(), "delivered".to_owned()));
+    assert_eq!(state(&mut nodes), (2, "delivered".to_owned()));
     nodes.restart(EVE);
     nodes.script(&[(EVE, &format!("follow {invitation}"))]);
     nodes.run(5);

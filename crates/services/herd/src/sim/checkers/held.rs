@@ -27,11 +27,14 @@ pub(in crate::sim) struct Held {
     /// The users who were muted or removed at some point. Their messages may be rejected, and they may lack
     /// keys.
     restricted: SortedSet<(GroupId, PersonId)>,
+    /// The users who have left a private group at some point. They may lack keys.
+    leavers: SortedSet<(GroupId, PersonId)>,
 }
 
 struct Written {
     by: Peer,
     id: MessageId,
+    time_ms: u64,
     /// The recipients at the time at which the message was first reported as held.
     promised: Option<Vec<PersonId>>,
     /// The users who have read the message, or have lost the group since it was written.
@@ -40,8 +43,8 @@ struct Written {
 
 impl Held {
     pub(in crate::sim) fn new(journal: Journal, ids: Vec<PersonId>) -> Self {
-        let (messages, removals, restricted) = Default::default();
-        Self { journal: Reader::new(journal), ids, messages, removals, restricted }
+        let (messages, removals, restricted, leavers) = Default::default();
+        Self { journal: Reader::new(journal), ids, messages, removals, restricted, leavers }
     }
 
     fn excuse(&mut self, peer: Peer, only: Option<GroupId>) {
@@ -86,7 +89,13 @@ impl<A: HasHerd> Checker<A> for Held {
                 Entry::Event(by, NodeEvent::Message { group, message, content, writer }) => {
                     let key = (group, content.text);
                     if writer.is_some() {
-                        let written = Written { by, id: message.id, promised: None, excused: [].into() };
+                        let written = Written {
+                            by,
+                            id: message.id,
+                            time_ms: message.time_ms,
+                            promised: None,
+                            excused: [].into(),
+                        };
                         self.messages.insert(key.clone(), written);
                     }
                     if let Some(message) = self.messages.get_mut(&key) {
@@ -101,6 +110,12 @@ impl<A: HasHerd> Checker<A> for Held {
                         change: Change::Removed { person, .. } | Change::Muted { person, .. },
                     },
                 ) => _ = self.restricted.insert((group, person)),
+                Entry::Event(
+                    _,
+                    NodeEvent::Charter { group, change: Change::Member { person, yes: false } },
+                ) => {
+                    self.leavers.insert((group, person));
+                }
                 Entry::DiskLost(peer) if peer.0 < RELAYS => {
                     (self.messages, self.removals) = Default::default();
                 }
@@ -118,14 +133,19 @@ impl<A: HasHerd> Checker<A> for Held {
     fn settled(&mut self, world: &World<A>) -> Result<(), String> {
         for (peer, agent) in world.peers().filter_map(|peer| Some((peer, world.agent(peer)?))) {
             let (node, me) = (agent.herd().node(), self.ids[peer.index()]);
-            for ((id, text), Written { id: message, promised, excused, .. }) in &self.messages {
+            for ((id, text), Written { id: message, time_ms, promised, excused, .. }) in &self.messages {
                 let people = [me, message.stream.author];
                 let is_due = promised.as_ref().is_some_and(|to| to.contains(&me))
                     && !excused.contains(&me)
+                    && !self.leavers.contains(&(*id, me))
                     && !people.iter().any(|person| self.restricted.contains(&(*id, *person)));
                 let is_missing = || match node.group(*id) {
                     Some(group) => {
-                        people.iter().all(|person| group.role(*person) != Role::Outsider)
+                        let (policy, author) = (group.follower().policy(), message.stream.author);
+                        // A copy of the author's folder may have written after the author left.
+                        policy.could_write(author, *time_ms)
+                            && policy.role(me) != Role::Outsider
+                            && policy.listed_role(author) != Role::Outsider
                             && !group.messages(Unbounded, Unbounded).any(|(_, it)| it.text == *text)
                     }
                     // A direct message must open its conversation.
@@ -142,7 +162,12 @@ impl<A: HasHerd> Checker<A> for Held {
                     matches!(it.ruling, PolicyChange::Removed { person: other, .. } if other == person)
                         && it.time_ms >= time_ms
                 });
-                if !is_known && matches!(group.role(author), Role::Founder | Role::Moderator) {
+                if !is_known
+                    && matches!(
+                        group.follower().policy().listed_role(author),
+                        Role::Founder | Role::Moderator
+                    )
+                {
                     return Err(format!("node {peer} lacks the removal of {person:?}, which a relay stored"));
                 }
             }

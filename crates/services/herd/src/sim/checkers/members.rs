@@ -39,7 +39,9 @@ impl Members {
             return Err(format!("node {peer} reads {text:?} of a group that it is not a member of"));
         }
         if secret.removed.as_ref().is_some_and(|removed| removed.contains(&person)) {
-            return Err(format!("node {peer} reads {text:?}, which was written after its removal"));
+            return Err(format!(
+                "node {peer} reads {text:?}, which was written after its removal or departure"
+            ));
         }
         Ok(())
     }
@@ -76,7 +78,8 @@ impl<A: HasHerd> Checker<A> for Members {
         Ok(())
     }
 
-    /// Checks that all members can read the same messages, except those written while the reader was removed.
+    /// Checks that all members can read the same messages, except those written while the reader was removed
+    /// or had left.
     fn settled(&mut self, world: &World<A>) -> Result<(), String> {
         for followers in followers(world).values() {
             if !matches!(followers[0].1.follower().group().access(), Access::Private { .. }) {

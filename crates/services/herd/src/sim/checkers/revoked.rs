@@ -44,7 +44,7 @@ impl Revoked {
                     let readmission = PolicyChange::Removed { person: **key, yes: false };
                     let is_readmitted =
                         policy.all_settings().any(|it| it.ruling == readmission && it.time_ms >= **time_ms);
-                    !now.contains_key(key) && !is_readmitted && policy.role(**key) != Role::Moderator
+                    !now.contains_key(key) && !is_readmitted && policy.listed_role(**key) != Role::Moderator
                 };
                 if let Some((key, _)) = seen.iter().find(is_undone) {
                     return Err(format!(
@@ -64,7 +64,9 @@ fn revoked(policy: &GroupPolicy) -> SortedMap<PersonId, u64> {
         PolicyChange::Removed { person, yes: true } if policy.is_removed(person) => {
             Some((person, setting.time_ms))
         }
-        PolicyChange::Invitation { key, is_open: false } => Some((key, setting.time_ms)),
+        PolicyChange::Invitation { key, is_open: false } if key != setting.author => {
+            Some((key, setting.time_ms))
+        }
         _ => None,
     });
     // Keep the latest time for each key.

@@ -67,13 +67,15 @@ async function loadInto(view, load) {
 /** Tells the user that these memberships have ended, and closes the open channel if the user is not in it. */
 function reportEnded(channels) {
   const notices = channels.map((channel) => `You are no longer a member of ${channel}.`);
-  if (!notices.every(isRemarked)) remark(notices.join(" "));
+  // A notice from the server may already give the reason.
+  const isReported = (channel) => isRemarked(` a member of ${channel}.`);
+  if (!channels.every(isReported)) remark(notices.join(" "));
   const { open } = chat;
   if (!open || !isOutside(open)) return;
   chat.members = [];
   // The channel stays open while it has text that the user may want to copy.
   if (hasUnsent(open)) return;
-  if (!isRemarked(`no longer a member of ${open.name}.`)) remark(`You are not a member of ${open.name}.`);
+  if (!isReported(open.name)) remark(`You are not a member of ${open.name}.`);
   chat.open = null;
   location.replace("#");
 }

@@ -56,5 +56,5 @@ fn self_signed() -> anyhow::Result<(CertificateDer<'static>, PrivateKeyDer<'stat
 
 #[cfg(not(feature = "full"))]
 fn self_signed() -> anyhow::Result<(CertificateDer<'static>, PrivateKeyDer<'static>)> {
-    anyhow::bail!(ovid_agent::text::needs_feature("opportunistic TLS", "full"))
+    anyhow::bail!(ovid_agent::text::needs_feature("TLS without a certificate", "full"))
 }

@@ -217,6 +217,14 @@ impl Ports {
         }
     }
 
+    /// The agent that has opened a listener, or one of those that share it.
+    pub(in crate::server) fn agent_of(&self, listener: ListenerId) -> Option<Peer> {
+        match &self.listeners.get(&listener)?.target {
+            Target::Port(agent, _) => Some(*agent),
+            Target::Shared { names, .. } => names.values().next().map(|(agent, _)| *agent),
+        }
+    }
+
     /// The port with this name on a shared listener.
     pub(in crate::server) fn named(&self, listener: ListenerId, name: u64) -> Option<Port> {
         let Target::Shared { names, .. } = &self.listeners.get(&listener)?.target else { return None };

@@ -31,6 +31,14 @@ impl Server {
         None
     }
 
+    pub(crate) fn is_anonymous_port(&self, _: ListenerId) -> bool {
+        false
+    }
+
+    pub(crate) fn is_anonymous_dial(&self, _: ConnId) -> bool {
+        false
+    }
+
     pub(crate) fn halted(&mut self) -> Option<String> {
         None
     }

@@ -1,0 +1,29 @@
+//! Tells the event loop which ports and connections use TLS without authenticating their peers. This is
+//! decided for each agent, so that the box's other agents still need a certificate and verify their peers.
+
+use ovid_agent::Peer;
+
+use super::BoxRole;
+use crate::server::{AnyCore, ConnId, ListenerId, Server};
+
+/// The type of the agents whose peers have no certificate authority in common.
+const PEER_TO_PEER_TYPE: &str = "herd";
+
+impl Server {
+    pub(crate) fn is_anonymous_port(&self, listener: ListenerId) -> bool {
+        let AnyCore::Box(core) = &self.core else { return false };
+        core.connections.ports.agent_of(listener).is_some_and(|agent| core.role.is_peer_to_peer(agent))
+    }
+
+    pub(crate) fn is_anonymous_dial(&self, conn: ConnId) -> bool {
+        let AnyCore::Box(core) = &self.core else { return false };
+        core.connections.get(conn).is_some_and(|connection| core.role.is_peer_to_peer(connection.agent))
+    }
+}
+
+impl BoxRole {
+    fn is_peer_to_peer(&self, agent: Peer) -> bool {
+        let (name, mut agents) = (self.directory.name(agent), self.configuration.agents.iter());
+        agents.any(|(id, entry)| entry.kind == PEER_TO_PEER_TYPE && id.as_str() == name)
+    }
+}

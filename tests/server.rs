@@ -59,7 +59,7 @@ fn a_stopped_server_is_not_alive_until_it_continues() {
     grid.signal(2, Signal::STOP);
     grid.wait_until_sees(0, &[0, 1]);
     grid.wait_until_sees(1, &[0, 1]);
-    grid.master(0).send("broadcast while you slept");
+    grid.tell(0, "broadcast while you slept");
     grid.signal(2, Signal::CONT);
     grid.wait_until_all_see(&[0, 1, 2]);
     let mut master = grid.master(2);
@@ -160,7 +160,7 @@ fn a_server_that_knows_only_ping_and_msg_is_a_full_member() {
     for link in &mut links {
         link.write_all(b"msg 2 from elsewhere\n").expect("taken");
     }
-    grid.master(0).send("broadcast to elsewhere");
+    grid.tell(0, "broadcast to elsewhere");
     let mut received = String::new();
     wait_until("the message has arrived", || {
         let mut buffer = [0; 1000];
@@ -203,7 +203,7 @@ fn idle_connections_and_slow_readers_do_not_affect_others() {
 fn masters_that_disconnect_with_unread_answers_leave_no_open_files() {
     let mut grid = TestGrid::new(1, &[]);
     grid.start(0);
-    grid.master(0).send(&format!("broadcast {}", "x".repeat(100_000)));
+    grid.tell(0, &format!("broadcast {}", "x".repeat(100_000)));
     let files = || std::fs::read_dir(format!("/proc/{}/fd", grid.pid(0))).expect("it runs").count();
     let mut watch = grid.master(0);
     wait_until("the message is logged", || watch.message_count() == 1);

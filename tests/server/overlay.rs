@@ -91,7 +91,7 @@ fn a_grid_survives_the_loss_of_half_its_servers_and_accepts_them_again() {
     }
     for number in 0..5 {
         for &id in &all {
-            grid.master(id).send(&format!("broadcast {id}-{number}"));
+            grid.tell(id, &format!("broadcast {id}-{number}"));
         }
     }
     check_logs(&grid, &all, 5 * u64::from(N));
@@ -117,7 +117,7 @@ fn a_grid_survives_the_loss_of_half_its_servers_and_accepts_them_again() {
         grid.start(id);
     }
     grid.wait_until_all_see(&all);
-    grid.master(living[0]).send(&format!("broadcast {}-6", living[0]));
+    grid.tell(living[0], &format!("broadcast {}-6", living[0]));
     check_logs(&grid, &living, 5 * u64::from(N) + 9);
 }
 
@@ -183,7 +183,7 @@ fn one_join_command_connects_two_overlays() {
     let mut master = grid.master(5);
     assert_eq!(master.ask(&format!("join {}", contacts[0])), format!("joining {}", contacts[0]));
     grid.wait_until_all_see(&[0, 1, 2, 3, 4, 5]);
-    grid.master(2).send("broadcast 2-0");
+    grid.tell(2, "broadcast 2-0");
     master.send("broadcast 5-0");
     check_logs(&grid, &[0, 1, 2, 3, 4, 5], 2);
 }

@@ -100,6 +100,15 @@ impl TestGrid {
         Master::connect(self.master_port(id))
     }
 
+    /// Sends a command that has no reply. It waits for the server to close the connection, because the
+    /// server cannot check the user of a master that has gone.
+    pub(crate) fn tell(&self, id: u16, command: &str) {
+        let mut master = self.master(id);
+        master.send(command);
+        master.stream().shutdown(std::net::Shutdown::Write).expect("connected");
+        master.rest();
+    }
+
     /// Waits until each server in `ids` reports exactly `ids` as alive.
     pub(crate) fn wait_until_all_see(&self, ids: &[u16]) {
         for id in ids {

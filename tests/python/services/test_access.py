@@ -70,7 +70,7 @@ class AccessCase(unittest.TestCase):
         return subprocess.Popen(
             words,
             cwd=self.folder,
-            env={"PATH": os.defpath, **variables},
+            env={"PATH": os.defpath, "OVID_SERVER_USER": str(OWNER), **variables},
             user=user,
             group=user,
             extra_groups=[],

@@ -53,7 +53,7 @@ class UsersTest(AgentCase):
             user=user,
             group=user,
             cwd=self.folder,
-            env=ENVIRONMENT,
+            env={**ENVIRONMENT, "OVID_SERVER_USER": str(OWNER)},
             stdout=output,
             stderr=output if output == subprocess.DEVNULL else subprocess.STDOUT,
         )

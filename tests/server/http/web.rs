@@ -26,7 +26,7 @@ impl Configure for Web {
         let origins = setup.attr_or("origins", Vec::new())?;
         let settings = HttpSettings {
             tls: setup.attr_or("tls", false)?,
-            access: HttpAccess { users, tokens: Vec::new(), origins },
+            access: HttpAccess { users, origins, ..HttpAccess::default() },
             body_bytes_max: setup.attr_or("body_bytes_max", default.body_bytes_max)?,
             connections_max: setup.attr_or("connections_max", default.connections_max)?,
             time_max: setup.ms_or("time_max_ms", Duration::from_secs(30))?,

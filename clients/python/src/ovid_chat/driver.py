@@ -12,6 +12,7 @@ from ovid_chat.core import Core
 from ovid_chat.errors import Unreachable
 from ovid_chat.model import Address
 from ovid_chat.tls import refusal, trouble
+from ovid_local import check_server
 
 DISCOVERY_S_MAX = 1.0
 """So long an answer of discovery is waited for."""
@@ -99,6 +100,8 @@ class Driver:
             await self.loop.create_connection(
                 lambda: link, server.host, server.port, ssl=self._tls, server_hostname=host_name
             )
+            if self._tls is None:
+                check_server(link.transport)
         except OSError as error:
             self._connecting = None
             hopeless = refusal(server, error)

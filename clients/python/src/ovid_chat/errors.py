@@ -86,8 +86,8 @@ class Unreachable(ChatError, ConnectionError):
 
 
 class Untrusted(Unreachable):
-    """The servers have shown certificates that are not to be believed. The client tries no more until it is asked for
-    something again."""
+    """The servers' certificates are not trusted, or without TLS the local users who run them. The client tries no more
+    until it is asked for something again."""
 
 
 def error_of(code: int, text: str) -> ChatError:

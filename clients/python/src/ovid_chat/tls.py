@@ -8,6 +8,7 @@ from typing import Union
 
 from ovid_chat.errors import ChatError, Untrusted
 from ovid_chat.model import Address
+from ovid_local import UntrustedUser
 
 Tls = Union[ssl.SSLContext, str, "os.PathLike[str]", bool, None]
 """How connections are encrypted: by a context; by an authority's certificate, a file in PEM form; by the authorities
@@ -41,6 +42,8 @@ def check_name(context: ssl.SSLContext | None, name: str | None) -> None:
 
 def refusal(server: Address, error: OSError) -> ChatError | None:
     """What is wrong with a server that did not come to an agreement, if another try would not help."""
+    if isinstance(error, UntrustedUser):
+        return Untrusted(str(error))
     if not isinstance(error, ssl.SSLCertVerificationError):
         return None
     why = error.verify_message.rstrip(".")

@@ -51,7 +51,7 @@ class Unreachable(HerdError, ConnectionError):
 
 
 class Untrusted(Unreachable):
-    """The server's certificate is not trusted."""
+    """The server's certificate is not trusted, or without TLS the local user who runs it."""
 
 
 def error_of(status: int, text: str) -> HerdError:

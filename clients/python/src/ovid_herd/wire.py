@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import Any, NamedTuple, TypeVar, Union
 
 from ovid_herd.errors import Invalid, Unreachable, Untrusted
+from ovid_local import UntrustedUser, check_server
 
 T = TypeVar("T")
 
@@ -151,6 +152,10 @@ class Server:
     async def _connect(self) -> Connection:
         try:
             reader, writer = await asyncio.open_connection(self._host, self._port, ssl=self._tls)
+            if self._tls is None:
+                check_server(writer.transport)
+        except UntrustedUser as error:
+            raise Untrusted(str(error)) from None
         except ssl.SSLCertVerificationError as error:
             text = f"the certificate of {self} is not trusted: {error.verify_message}"
             raise Untrusted(text) from None

@@ -49,8 +49,8 @@ impl Gateway {
         (self.make)(setup)
     }
 
-    /// Reads the attributes `http`, `tokens`, `origins` and `tls`. Returns the address of the client port, if
-    /// there is one, and its settings with the default limits.
+    /// Reads the attributes `http`, `tokens`, `admit_all`, `origins` and `tls`. Returns the address of the
+    /// client port, if there is one, and its settings with the default limits.
     pub fn read_port(setup: &mut Setup<'_>) -> Result<(Option<SocketAddr>, HttpSettings), Mistake> {
         let at: Option<SocketAddr> = setup.attr("http").map_err(|_| {
             Mistake::in_attr("http", "expected an IP address and a port, such as \"127.0.0.1:8080\"")
@@ -61,16 +61,20 @@ impl Gateway {
         if !tokens.iter().flatten().map(SecretText::expose).all(is_token) {
             return Err(invalid());
         }
-        if tokens.is_none() && at.is_some_and(|at| !at.ip().is_loopback()) {
-            let what = "other machines can reach this address: set \"tokens\" to a list of access \
-                tokens, or to [] to allow anyone";
-            return Err(Mistake::in_attr("http", what));
-        }
         let access = HttpAccess {
             tokens: tokens.iter().flatten().map(|token| token.expose().to_owned()).collect(),
             origins: setup.attr_or("origins", Vec::new())?,
+            admit_all: setup.attr_or("admit_all", false)?,
             ..HttpAccess::default()
         };
+        if access.admit_all && access.is_limited() {
+            return Err(Mistake::in_attr("admit_all", "contradicts \"tokens\"; remove one of the two"));
+        }
+        if access.is_closed() && at.is_some_and(|at| !at.ip().is_loopback()) {
+            let what = "other machines can reach this address: set \"tokens\" to a list of access \
+                tokens, or set \"admit_all\": true to admit anyone";
+            return Err(Mistake::in_attr("http", what));
+        }
         Ok((at, HttpSettings { tls: setup.attr_or("tls", false)?, access, ..HttpSettings::default() }))
     }
 

@@ -6,7 +6,8 @@
 /// How the host guards a port of an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guard {
-    /// For an HTTP port: the host marks the owner's requests, and the agent decides with
+    /// For an HTTP port with [`admit_all`](crate::HttpAccess::admit_all): the host marks the owner's
+    /// requests, and the agent decides with
     /// [`HttpRequest::may_control`](crate::HttpRequest::may_control).
     MarkOwner,
     /// For a port with connections: the host sends `refusal` to everyone else, and closes the connection. The

@@ -66,7 +66,8 @@ pub struct HttpSettings {
 }
 
 impl Default for HttpSettings {
-    /// No TLS and no authentication, with limits of 1 MiB per body, 256 connections and 30 s per response.
+    /// No TLS, and only the server's owner gets in. The limits are 1 MiB per body, 256 connections and 30 s
+    /// per response.
     fn default() -> Self {
         Self {
             tls: false,

@@ -341,7 +341,12 @@ impl Gossip {
         for (port, (at, tls)) in (HTTP.0..).zip(self.settings.http_ports()) {
             let http = HttpSettings {
                 tls,
-                access: HttpAccess { origins: self.settings.origins.clone(), ..HttpAccess::default() },
+                // The daemon checks each request itself, because the catalog is open to everyone.
+                access: HttpAccess {
+                    origins: self.settings.origins.clone(),
+                    admit_all: true,
+                    ..HttpAccess::default()
+                },
                 time_max: HTTP_TIME_MAX,
                 connections_max: HTTP_CONNECTIONS_MAX,
                 ..HttpSettings::default()

@@ -14,6 +14,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use ovid_agent::{HttpSettings, SecretText};
+use ovid_server::reactor::{check_server, connect_to_server};
 use thiserror::Error;
 use tokio::net::TcpStream;
 
@@ -23,7 +24,8 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why a request failed.
 #[derive(Debug, Error)]
 pub enum HttpError {
-    /// The connection failed, so the request was not sent.
+    /// The connection failed, so the request was not sent. The kind `PermissionDenied` means that the port
+    /// belongs to a user who is not trusted.
     #[error("no connection: {0}")]
     NoConnection(io::Error),
     /// The server responded with an error status.
@@ -42,6 +44,7 @@ pub async fn exchange(
     mut on_part: impl FnMut(&[u8]) -> anyhow::Result<()>,
 ) -> Result<(), HttpError> {
     let stream = TcpStream::connect(at).await.map_err(HttpError::NoConnection)?;
+    check_server(&stream).map_err(HttpError::NoConnection)?;
     let no_answer = |error: hyper::Error| HttpError::NoAnswer(anyhow!(error));
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(no_answer)?;
     let answer = async {
@@ -74,6 +77,11 @@ pub async fn exchange(
             Err(error) => Err(no_answer(error)),
         },
     }
+}
+
+/// Whether a user who is not trusted listens at `at`.
+pub fn is_untrusted(at: &SocketAddr) -> bool {
+    connect_to_server(*at, PROBE_TIMEOUT).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
 }
 
 /// Sends a request and returns the response body. Fails if the response is not complete within the timeout.

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::Context;
-use ovid_server::reactor::Trust;
+use ovid_server::reactor::{Trust, connect_to_server};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
@@ -18,10 +18,14 @@ pub enum Stream {
 
 impl Stream {
     /// Connects, and performs the TLS handshake if `trust` is given. The timeout applies to both steps. The
-    /// server's certificate must contain its IP address.
+    /// server's certificate must contain its IP address. Without TLS, a server on this machine must belong
+    /// to a trusted user.
     pub fn connect(to: SocketAddr, timeout: Duration, trust: Option<&Trust>) -> anyhow::Result<Self> {
-        let mut socket =
-            TcpStream::connect_timeout(&to, timeout).with_context(|| format!("cannot connect to {to}"))?;
+        let socket = match trust {
+            Some(_) => TcpStream::connect_timeout(&to, timeout),
+            None => connect_to_server(to, timeout),
+        };
+        let mut socket = socket.with_context(|| format!("cannot connect to {to}"))?;
         socket.set_nodelay(true)?;
         let Some(trust) = trust else { return Ok(Self::Plain(socket)) };
         socket.set_read_timeout(Some(timeout))?;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use ovid_agent::health::Vitals;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
-    Agent, Carries, Configure, Framing, Input, Mistake, NetworkEvent, NetworkRequest, NoMessage, Opening,
-    Outbox, PasswordCost, PortId, Secret, SecretText, Setup, Stream,
+    Agent, Carries, Configure, Framing, Guard, Input, Mistake, NetworkEvent, NetworkRequest, NoMessage,
+    Opening, Outbox, PasswordCost, PortId, Secret, SecretText, Setup, Stream,
 };
 use serde::Deserialize;
 
@@ -28,6 +28,8 @@ pub struct IrcServer {
     /// The address on which the web client is served.
     http: Option<SocketAddr>,
     tls: bool,
+    /// Whether a password or `admit_all` lets in others than the server's owner.
+    admits_others: bool,
     connections_max: usize,
     calendar: Calendar,
     irc: Irc,
@@ -93,6 +95,12 @@ impl Configure for IrcServer {
             any_page: false,
             changes_account: true,
         };
+        let admits_others = setup.attr_or("admit_all", false)? || password.is_some();
+        if !admits_others {
+            let refusal = "ERROR :This server admits only the user who runs it. To admit others, give it a \
+                           \"password\", or set \"admit_all\": true\r\n";
+            setup.guard_port(PORT, Guard::OwnerOnly { refusal });
+        }
         let password = password.map(Secret::from);
         let cost = PasswordCost { memory_kib: cost.memory_kib, passes: cost.passes };
         let tls = setup.attr_or("tls", false)?;
@@ -100,6 +108,7 @@ impl Configure for IrcServer {
             at,
             http,
             tls,
+            admits_others,
             connections_max: setup.attr_or("connections_max", 1000)?,
             calendar: setup.calendar(),
             irc: Irc::default(),
@@ -175,7 +184,9 @@ impl IrcServer {
             out.outside(NetworkRequest::Listen { port: PORT, at: self.at, carries });
         }
         if let (Some(at), None) = (self.http, self.serving) {
-            out.serve(WEB_PORT, at, WebFrontEnd::settings(self.tls));
+            let mut settings = WebFrontEnd::settings(self.tls);
+            settings.access.admit_all = self.admits_others;
+            out.serve(WEB_PORT, at, settings);
         }
     }
 

@@ -113,10 +113,13 @@ impl WebFrontEnd {
         }
     }
 
-    /// The settings for the HTTP port.
+    /// The settings for the HTTP port. It admits everyone, because the service authenticates each session.
     pub fn settings(tls: bool) -> HttpSettings {
         let connections_max = 2 * SESSIONS_MAX;
-        HttpSettings { tls, body_bytes_max: BODY_BYTES_MAX, connections_max, ..HttpSettings::default() }
+        let mut settings =
+            HttpSettings { tls, body_bytes_max: BODY_BYTES_MAX, connections_max, ..HttpSettings::default() };
+        settings.access.admit_all = true;
+        settings
     }
 
     /// The number of sessions.

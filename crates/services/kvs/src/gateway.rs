@@ -34,7 +34,7 @@ use self::job::{Job, Next};
 use crate::protocol::{HttpMessage, Message, SLOTS_MAX};
 
 /// The attributes of a store that configure its gateways.
-pub(crate) const ATTRS: &[&str] = &["http", "tokens", "origins", "tls", "timeout_ms"];
+pub(crate) const ATTRS: &[&str] = &["http", "tokens", "admit_all", "origins", "tls", "timeout_ms"];
 
 #[derive(Debug)]
 pub(crate) struct Gateway {

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use ovid_server::reactor::connect_to_server;
 
 /// Appends a request to `bytes`. `target` must need no escaping.
 pub(crate) fn encode(method: &str, target: &str, body: &[u8], bytes: &mut Vec<u8>) {
@@ -32,8 +33,7 @@ pub(crate) struct Connection(TcpStream);
 
 impl Connection {
     pub(crate) fn open(at: SocketAddr, timeout: Duration) -> anyhow::Result<Self> {
-        let stream =
-            TcpStream::connect_timeout(&at, timeout).with_context(|| format!("cannot connect to {at}"))?;
+        let stream = connect_to_server(at, timeout).with_context(|| format!("cannot connect to {at}"))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;

@@ -74,7 +74,7 @@ impl Place {
     }
 
     /// The place that owns this dial token, or `None` if the token belongs to the enclosing agent.
-    pub(super) fn of_dial(token: u64) -> Option<Self> {
+    pub fn of_dial(token: u64) -> Option<Self> {
         let place = token.checked_sub(DIALS_FROM)? / super::mesh::DIALS_MAX;
         u32::try_from(place).ok().map(Self)
     }

@@ -1,4 +1,4 @@
-//! Serves read-only web pages to the user's own machine, for commands such as `ovid sim --serve`.
+//! Serves read-only web pages to the user who runs them, for commands such as `ovid sim --serve`.
 //!
 //! It does not use the reactor's HTTP ports, so that the tester builds without TLS and an async runtime. Each
 //! connection has a thread and carries one request, whose body is ignored. The calling thread makes the
@@ -15,6 +15,8 @@ use crossbeam_channel::{Sender, bounded};
 use log::debug;
 use ovid_agent::{HttpRequest, HttpResponse, HttpSettings};
 
+use crate::reactor::owner::{self, Stranger};
+
 /// Answers requests until the process is stopped. If the port of `at` is in use and `may_fall_back` is set,
 /// any free port is used. `on_open` receives the actual address.
 pub fn serve(
@@ -28,12 +30,13 @@ pub fn serve(
         listener => listener,
     };
     let listener = Arc::new(listener.with_context(|| format!("cannot serve the page at {at}"))?);
+    let checks_user = owner::can_check(&*listener);
     let (requests, received) = bounded::<Call>(0);
     for _ in 0..CONNECTIONS_MAX {
         let (listener, requests) = (Arc::clone(&listener), requests.clone());
         let accept = move || {
             for stream in listener.incoming() {
-                if let Err(error) = stream.and_then(|stream| exchange(stream, &requests)) {
+                if let Err(error) = stream.and_then(|stream| exchange(stream, checks_user, &requests)) {
                     debug!("pages: a connection has failed: {error}");
                 }
             }
@@ -51,13 +54,18 @@ pub fn serve(
 /// A request for the calling thread, and the channel for its response.
 type Call = (HttpRequest, Sender<HttpResponse>);
 
-fn exchange(mut stream: TcpStream, requests: &Sender<Call>) -> io::Result<()> {
+fn exchange(mut stream: TcpStream, checks_user: bool, requests: &Sender<Call>) -> io::Result<()> {
     stream.set_read_timeout(Some(IDLE_MAX))?;
     stream.set_write_timeout(Some(IDLE_MAX))?;
     let at = stream.local_addr()?;
+    // The browser may be outside a virtual machine that forwards its loopback interface, as WSL does.
+    let is_admitted = !checks_user || matches!(owner::check(&stream), Ok(()) | Err(Stranger::Elsewhere));
     let request = read_request(&mut stream)?;
     let is_head = request.as_ref().is_ok_and(|request| request.method == "HEAD");
     let response = match request.and_then(|request| HttpSettings::default().accept(&request, at)) {
+        Ok(_) if !is_admitted => {
+            HttpResponse::error(403, "this page belongs to another user; run the command yourself to see it")
+        }
         Ok(request) => {
             let (response, answered) = bounded(1);
             requests.send((request, response)).map_err(|_| io::ErrorKind::BrokenPipe)?;

@@ -28,6 +28,7 @@ mod dead_peers;
 mod descriptors;
 #[cfg(feature = "service")]
 mod disk;
+mod guards;
 mod handle;
 #[cfg(feature = "service")]
 mod http;
@@ -35,7 +36,7 @@ mod link_batches;
 mod listener;
 mod names;
 mod network;
-mod owner;
+pub(crate) mod owner;
 mod pacing;
 mod ports;
 mod socket;
@@ -79,12 +80,14 @@ pub use self::backups::check_backup;
 pub use self::backups::open_backup;
 use self::console::Console;
 use self::dead_peers::PeerProbe;
+use self::guards::Guards;
 pub(crate) use self::handle::Handle;
 #[cfg(feature = "s3")]
 pub(crate) use self::http::client_tls;
 use self::listener::Listener;
 use self::names::Resolver;
 pub(crate) use self::names::look_up;
+pub use self::owner::{check_server, connect_to_server};
 use self::ports::Ports;
 use self::socket::Socket;
 #[cfg(feature = "full")]
@@ -141,9 +144,7 @@ pub struct Reactor {
     anonymous: Option<AnonymousPeers>,
     /// The number of TLS connections that have failed.
     tls_failures: u64,
-    /// Whether only the server's owner may open links.
-    links_are_reserved: bool,
-    strangers_refused: u64,
+    guards: Guards,
     /// The read end of the signal pipe, which must stay open. `None` if the reactor is embedded in another
     /// program.
     _signals: Option<UnixStream>,
@@ -212,8 +213,7 @@ impl Reactor {
             credentials: None,
             anonymous: None,
             tls_failures: 0,
-            links_are_reserved: false,
-            strangers_refused: 0,
+            guards: Guards::default(),
             sockets: SortedMap::new(),
             console: None,
             waker: None,

@@ -261,6 +261,12 @@ impl Server {
         connection.is_some_and(|connection| matches!(connection.pacing, connections::Pacing::On { .. }))
     }
 
+    /// Whether `conn` connects this server to another one of its lab or grid.
+    pub(crate) fn is_link(&self, conn: ConnId) -> bool {
+        // All connections that a lab's overlay member dials are links.
+        !self.is_box() || with_core!(&self.core, core => core.links.holds(conn))
+    }
+
     /// Reports whether the peer of a paced connection is behind, which means that it may not have received
     /// all the bytes that the host has sent.
     pub(crate) fn report_peer(&mut self, conn: ConnId, is_peer_behind: bool) {

@@ -1,6 +1,9 @@
 //! Access control for HTTP ports. Real servers and the simulator both use this module, so they enforce the
 //! same rules.
 //!
+//! **Closed by default.** A port without users, tokens or [`HttpAccess::admit_all`] admits only the server's
+//! *owner*: the user who runs it, or root. A simulation has no other users, so its clients all get in.
+//!
 //! **Cross-site requests.** Any page that a user has open can send requests to an HTTP port, using the user's
 //! network access and stored password (CSRF). So a request is rejected if the browser reports that it comes
 //! from another site, unless the user followed a link. If the request arrives at a loopback address, its
@@ -23,7 +26,7 @@ const OWNER: &str = ":owner";
 /// The headers with which a program says that it sends a request for someone else.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
-/// Who may send requests.
+/// Who may send requests. By default, only the user who runs the server and root may, from its machine.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct HttpAccess {
     /// Users with their passwords (Basic authentication).
@@ -33,14 +36,18 @@ pub struct HttpAccess {
     /// Other origins whose pages may send requests, such as `https://example.org`. If there is a proxy in
     /// front of this port, list its origin too.
     pub origins: Vec<String>,
+    /// Admits everyone who can reach the port, unless there are users or tokens. Set it for a public port,
+    /// and for an agent that authenticates its clients by itself.
+    pub admit_all: bool,
 }
 
 impl fmt::Debug for HttpAccess {
     /// Omits passwords and tokens.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { users, tokens, origins } = self;
+        let Self { users, tokens, origins, admit_all } = self;
         let mut shown = f.debug_struct("HttpAccess");
-        shown.field("users", &users.keys()).field("tokens", &tokens.len()).field("origins", origins).finish()
+        shown.field("users", &users.keys()).field("tokens", &tokens.len());
+        shown.field("origins", origins).field("admit_all", admit_all).finish()
     }
 }
 
@@ -49,24 +56,52 @@ impl HttpAccess {
     pub fn is_limited(&self) -> bool {
         !self.users.is_empty() || !self.tokens.is_empty()
     }
+
+    /// Whether only the server's owner gets in.
+    #[doc(hidden)]
+    pub fn is_closed(&self) -> bool {
+        !self.admit_all && !self.is_limited()
+    }
+
+    /// Refuses a request to a closed port unless it is the owner's own. `is_owner` is the kernel's word on
+    /// the request's connection. A real server calls this before [`HttpSettings::admit`].
+    #[doc(hidden)]
+    pub fn refuse_strangers(&self, request: &HttpRequest, is_owner: bool) -> Result<(), HttpResponse> {
+        if !self.is_closed() {
+            return Ok(());
+        }
+        if !is_owner || request.is_proxied() {
+            let why = "this port admits only the user who runs the server, on its machine and without a proxy; \
+                to admit others, set \"tokens\" or \"admit_all\": true in the port's configuration";
+            return Err(HttpResponse::error(403, why));
+        }
+        // The owner's browser has the owner's rights at every address of this machine.
+        self.check_host(request)
+    }
+
+    /// Fails if the `Host` header has an unknown name, as it does after DNS rebinding.
+    fn check_host(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+        let Some(host) = request.header("host").filter(|host| !self.names_this_machine(host)) else {
+            return Ok(());
+        };
+        let why = format!(
+            "{host} is not a known name of this machine; to allow it, add http://{host} to \"origins\" \
+             in the configuration, or start a gossip daemon with --origin http://{host}"
+        );
+        Err(HttpResponse::error(403, why))
+    }
 }
 
 impl HttpSettings {
     /// Authorizes a request that arrived at the local address `at`. The check does not read the body. Returns
     /// the user's name, if there is one, or the error response to send to the client.
     ///
-    /// An agent's host calls this before it passes a request to the agent.
+    /// An agent's host calls this before it passes a request to the agent. If the port admits only the
+    /// server's owner, the host has checked the client's user before.
     pub fn admit(&self, request: &HttpRequest, at: SocketAddr) -> Result<Option<String>, HttpResponse> {
         let Self { access, .. } = self;
-        if at.ip().to_canonical().is_loopback()
-            && let Some(host) = request.header("host")
-            && !access.names_this_machine(host)
-        {
-            let why = format!(
-                "{host} is not a known name of this machine; to allow it, add http://{host} to \"origins\" \
-                 in the configuration, or start a gossip daemon with --origin http://{host}"
-            );
-            return Err(HttpResponse::error(403, why));
+        if at.ip().to_canonical().is_loopback() {
+            access.check_host(request)?;
         }
         if access.is_foreign(request) {
             return Err(HttpResponse::error(403, "cross-site requests are not allowed on this port"));
@@ -169,12 +204,15 @@ impl HttpRequest {
     /// the owner runs does not pass on the owner's rights.
     #[doc(hidden)]
     pub fn may_control(&self, credential: Option<&SecretText>) -> bool {
-        let is_proxied = PROXY_HEADERS.iter().any(|name| self.header(name).is_some());
         let has = |credential: &SecretText| {
             let given = self.token().or_else(|| Some(self.user_and_password()?.1));
             given.is_some_and(|given| !given.is_empty() && credential.matches(&given))
         };
-        (self.header(OWNER).is_some() && !is_proxied) || credential.is_some_and(has)
+        (self.header(OWNER).is_some() && !self.is_proxied()) || credential.is_some_and(has)
+    }
+
+    fn is_proxied(&self) -> bool {
+        PROXY_HEADERS.iter().any(|name| self.header(name).is_some())
     }
 
     /// Returns the request's token. Consul clients send it in the `X-Consul-Token` header, and older Consul
@@ -264,6 +302,21 @@ mod tests {
     }
 
     #[test]
+    fn a_port_is_the_owners_until_a_setting_admits_others() {
+        let admitted = |access: &HttpAccess, header| {
+            [true, false].map(|is_owner| access.refuse_strangers(&get(&[header]), is_owner).is_ok())
+        };
+        let closed = HttpAccess::default();
+        assert_eq!(admitted(&closed, ("host", "10.0.0.1:80")), [true, false]);
+        assert_eq!(admitted(&closed, ("x-forwarded-for", "10.0.0.1")), [false, false]);
+        assert_eq!(admitted(&closed, ("host", "evil.example")), [false, false]);
+        let open = HttpAccess { admit_all: true, ..HttpAccess::default() };
+        assert_eq!(admitted(&open, ("via", "1.1 a")), [true, true]);
+        let access = HttpAccess { tokens: vec!["t0ken".to_owned()], ..open };
+        assert_eq!(status(&HttpSettings { access, ..HttpSettings::default() }, &get(&[])), Err(401));
+    }
+
+    #[test]
     fn dns_rebinding_is_rejected() {
         let rebound = get(&[("host", "evil.example:8080"), ("origin", "http://evil.example:8080")]);
         assert_eq!(status(&HttpSettings::default(), &rebound), Err(403));
@@ -283,7 +336,7 @@ mod tests {
     fn users_need_their_password_and_programs_a_token() {
         let users =
             BTreeMap::from([("anna".to_owned(), "a:b".to_owned()), ("none".to_owned(), String::new())]);
-        let access = HttpAccess { users, tokens: vec!["t0ken".to_owned()], origins: Vec::new() };
+        let access = HttpAccess { users, tokens: vec!["t0ken".to_owned()], ..HttpAccess::default() };
         let settings = HttpSettings { access, ..HttpSettings::default() };
         let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
         let answer = |header: &str| status(&settings, &get(&[("authorization", header)]));

@@ -234,7 +234,7 @@ pub(super) fn check_admitted<'a, T: 'a>(
     for attempt in attempts {
         match attempt {
             Ok(_) => return Ok(()),
-            Err(error @ ControlError::Refused(_)) => refusal = Some(error),
+            Err(error @ (ControlError::Refused(_) | ControlError::Untrusted(_))) => refusal = Some(error),
             Err(_) => {}
         }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::Args;
 use http::Request;
 use http_body_util::Full;
-use ovid_grid::http::{HttpError, PROBE_TIMEOUT, exchange, request};
+use ovid_grid::http::{HttpError, PROBE_TIMEOUT, exchange, is_untrusted, request};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -72,7 +72,8 @@ impl DaemonArgs {
             let overlays = request(*at, "GET", "/ui/overlays", Bytes::new(), PROBE_TIMEOUT);
             overlays.is_ok_and(|overlays| serde_json::from_slice::<Vec<IgnoredAny>>(&overlays).is_ok())
         };
-        let find = || [HTTP, HTTP_CONSUL].into_iter().find(is_daemon).unwrap_or(HTTP).to_string();
+        let first = |fits: &dyn Fn(&SocketAddr) -> bool| [HTTP, HTTP_CONSUL].into_iter().find(fits);
+        let find = || first(&is_daemon).or_else(|| first(&is_untrusted)).unwrap_or(HTTP).to_string();
         self.http.as_ref().unwrap_or_else(|| self.found.get_or_init(find))
     }
 
@@ -140,6 +141,9 @@ impl DaemonArgs {
         }
         let request = request.body(Full::new(body))?;
         exchange(daemon, request, on_part).await.map_err(|error| match error {
+            HttpError::NoConnection(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                anyhow!("{error}. If your daemon uses another port, pass --http")
+            }
             HttpError::NoConnection(error) => anyhow!(error).context(format!(
                 "no gossip daemon at {daemon}: start one with `ovid gossip serve`, or select its port with --http"
             )),

@@ -16,7 +16,7 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::printable;
 use ovid_server::cli::names::{is_local_host, resolve_host};
 use ovid_server::config::{Configuration, Reported};
-use ovid_server::reactor::Trust;
+use ovid_server::reactor::{Trust, connect_to_server};
 use ovid_server::server::{AgentStatus, CONTROL_TOKEN_VARIABLE, DENIED};
 use serde::Deserialize;
 use thiserror::Error;
@@ -40,6 +40,9 @@ pub enum ControlError {
     /// No process listens at the address, or this machine cannot reach it.
     #[error("cannot be reached at {0}: {1}")]
     Unreachable(SocketAddr, io::Error),
+    /// The port belongs to a user who is not trusted. Nothing was sent.
+    #[error("was not asked: {0}")]
+    Untrusted(io::Error),
     /// The box accepted the connection, but then timed out or closed the connection.
     #[error("does not answer at {0}: {1}")]
     NoResponse(SocketAddr, io::Error),
@@ -204,8 +207,15 @@ impl Control {
         on: BoxAddress,
         address: SocketAddr,
     ) -> Result<Self, ControlError> {
-        let open = |ip| {
-            let stream = TcpStream::connect_timeout(&SocketAddr::new(ip, address.port()), CONNECT_TIMEOUT)?;
+        let is_encrypted = configuration.settings_of(on).encrypts_control_port();
+        let open = |ip| -> io::Result<TcpStream> {
+            let at = SocketAddr::new(ip, address.port());
+            // A certificate identifies the box, whoever runs it.
+            let stream = if is_encrypted {
+                TcpStream::connect_timeout(&at, CONNECT_TIMEOUT)?
+            } else {
+                connect_to_server(at, CONNECT_TIMEOUT)?
+            };
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
             stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
@@ -223,6 +233,9 @@ impl Control {
                     let secured = secure(stream, configuration, on);
                     let stream = secured.map_err(|error| ControlError::Tls(address, format!("{error:#}")))?;
                     return Ok(Self { on, address, stream: BufReader::new(stream) });
+                }
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    return Err(ControlError::Untrusted(error));
                 }
                 Err(error) => why = error,
             }

@@ -14,7 +14,7 @@ use jiff::tz::TimeZone;
 use ovid_agent::health::{Problem, Report};
 use ovid_agent::text::{printable, stdout};
 use ovid_grid::grid::table;
-use ovid_grid::http::{HttpError, PROBE_TIMEOUT, request, request_with_password};
+use ovid_grid::http::{HttpError, PROBE_TIMEOUT, is_untrusted, request, request_with_password};
 
 use super::{HTTP, HTTP_FALLBACK};
 use crate::groups::console::{Answer, GroupLine, LEFT, MessageLine, OFFLINE, PersonLine};
@@ -375,7 +375,8 @@ impl NodeArgs {
             let status = ask(*at, COMMAND, Bytes::from_static(b"status"), PROBE_TIMEOUT);
             status.is_ok_and(|status| serde_json::from_slice::<Answer>(&status).is_ok())
         };
-        self.http.or_else(|| [HTTP, HTTP_FALLBACK].into_iter().find(is_node)).unwrap_or(HTTP)
+        let first = |fits: &dyn Fn(&SocketAddr) -> bool| [HTTP, HTTP_FALLBACK].into_iter().find(fits);
+        self.http.or_else(|| first(&is_node)).or_else(|| first(&is_untrusted)).unwrap_or(HTTP)
     }
 
     fn send(&self, line: &str) -> anyhow::Result<Answer> {
@@ -387,6 +388,9 @@ impl NodeArgs {
         }
         let answer = match ask(at, COMMAND, body, REQUEST_TIMEOUT) {
             Ok(answer) => answer,
+            Err(HttpError::NoConnection(error)) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                bail!("{error}. If your node uses a different port, pass --http")
+            }
             Err(HttpError::NoConnection(error)) => {
                 let what = format!(
                     "no node at {at}: `ovid herd` starts one. If your node uses a different port, pass --http"

@@ -186,7 +186,7 @@ impl Grid {
 
 /// The attributes of a store with client ports at `http`. Only this machine can reach the run's addresses.
 fn port_attrs(http: &Value) -> Value {
-    json!({"http": http, "tokens": [], "timeout_ms": 5000})
+    json!({"http": http, "admit_all": true, "timeout_ms": 5000})
 }
 
 fn server_name(server: usize) -> String {

@@ -48,6 +48,10 @@ pub struct ServerArgs {
     /// The address to listen on for masters
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
     master_bind: IpAddr,
+    /// Admit every user and machine that can reach the ports. By default, only this user and root may be
+    /// masters, and on loopback only they may open links
+    #[arg(long)]
+    admit_all: bool,
     /// The address of server ID, if it differs from --bind and --link-base + ID; can be repeated
     #[arg(long = "peer", value_name = "ID=HOST:PORT", value_parser = parse_peer)]
     peers: Vec<(u16, SocketAddr)>,
@@ -129,6 +133,9 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
     let settings = super::files::fit_limit(settings, linked)?;
     let log_bytes_max = usize::try_from(args.log_bytes_max).context("--log-bytes-max")?;
     let mut reactor = Reactor::new(&listen_addresses)?;
+    if !args.admit_all {
+        reactor.reserve_lab_for_owner(args.bind.to_canonical().is_loopback() && args.role.peers_stay_open());
+    }
     if let Some(folder) = &args.trace_dir {
         let name = format!("server-{}-{}.jsonl", args.id, std::process::id());
         let server = role.name().unwrap_or_else(|| args.id.to_string());

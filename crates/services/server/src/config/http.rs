@@ -22,7 +22,7 @@ pub struct HttpPort {
     pub access: HttpAccess,
 }
 
-const NAMES: [&str; 5] = ["at", "users", "tokens", "origins", "tls"];
+const NAMES: [&str; 6] = ["at", "users", "tokens", "admit_all", "origins", "tls"];
 const EXPECTED: &str = "expected an address and a port such as \"127.0.0.1:8080\"";
 
 impl BoxSettings {
@@ -51,14 +51,19 @@ impl HttpPort {
 
     /// Serializes the setting in the format of a configuration file.
     pub(super) fn to_json(&self) -> Json {
-        let HttpAccess { users, tokens, origins } = &self.access;
-        json!({
+        let HttpAccess { users, tokens, origins, admit_all } = &self.access;
+        let mut port = json!({
             "at": hosts::shown(self.at),
             "users": users,
             "tokens": tokens,
             "origins": origins,
             "tls": self.tls,
-        })
+        });
+        // Earlier versions reject the field.
+        if *admit_all {
+            port["admit_all"] = true.into();
+        }
+        port
     }
 }
 
@@ -88,13 +93,8 @@ pub(super) fn read(errors: &mut ErrorList<'_>, id: &str, on: BoxAddress, node: &
                 let expected = "a site such as \"https://example.org\", without a path";
                 list(node, is_origin, expected).map(|origins| port.access.origins = origins)
             }
-            "tls" => match &node.value {
-                Value::Bool(tls) => {
-                    port.tls = *tls;
-                    Ok(())
-                }
-                _ => Err(format!("expected true or false, found {}", node.type_name())),
-            },
+            "tls" => flag(node).map(|tls| port.tls = tls),
+            "admit_all" => flag(node).map(|admit_all| port.access.admit_all = admit_all),
             // Unknown names have been reported already.
             _ => Ok(()),
         };
@@ -102,7 +102,18 @@ pub(super) fn read(errors: &mut ErrorList<'_>, id: &str, on: BoxAddress, node: &
             errors.report(node.at, &[id, "attrs", "http", &member.name], what);
         }
     }
+    if port.access.admit_all && port.access.is_limited() {
+        let what = "contradicts \"users\" and \"tokens\"; remove it, or remove them";
+        errors.report(node.at, &[id, "attrs", "http", "admit_all"], what);
+    }
     (errors.count() == found).then_some(port)
+}
+
+fn flag(node: &Node) -> Result<bool, String> {
+    match node.value {
+        Value::Bool(flag) => Ok(flag),
+        _ => Err(format!("expected true or false, found {}", node.type_name())),
+    }
 }
 
 fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
@@ -191,6 +202,7 @@ mod tests {
         for (on, http, page) in [
             ("127.0.0.1:1", r#""127.0.0.1:80""#, "http://127.0.0.1:80/"),
             ("127.0.0.1:1", r#""localhost:80""#, "http://127.0.0.1:80/"),
+            ("127.0.0.1:1", r#"{"at": "127.0.0.1:80", "admit_all": true}"#, "http://127.0.0.1:80/"),
             ("10.0.0.1:1", r#"{"at": "0.0.0.0:80", "users": {"anna": "a:b"}}"#, "http://10.0.0.1:80/"),
             (
                 "a.example:1",
@@ -229,6 +241,7 @@ mod tests {
                 "expected a token without spaces",
             ),
             (r#"{"at": "127.0.0.1:80", "origins": "example.org"}"#, ".origins", "expected a site"),
+            (r#"{"at": "127.0.0.1:80", "tokens": "hush", "admit_all": true}"#, ".admit_all", "contradicts"),
             (r#"{"at": "127.0.0.1:80", "tls": true}"#, ".tls", "needs a certificate"),
         ] {
             let errors = read_one("127.0.0.1:1", &format!(r#""http": {http}"#)).expect_err(http);

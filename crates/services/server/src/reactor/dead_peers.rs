@@ -115,14 +115,20 @@ impl PeerProbe {
     /// The socket of this machine that is connected from `local` to `remote`, whichever process has it. If
     /// there is none, the kernel may answer with a listener at `local`.
     pub(super) fn entry(&mut self, local: SocketAddr, remote: SocketAddr) -> Option<SocketEntry> {
-        self.ask(local, remote, |response| {
+        // A lookup on `lo` also finds the sockets that are bound to no device.
+        let device = if local.ip().is_loopback() { LOOPBACK_DEVICE } else { device_of(local) };
+        self.send(&request(local, remote, device), |response| {
             let message = message_in(response)?;
             let (user, inode) = (number(message, 64)?, number(message, 68)?);
-            Some(SocketEntry { state: *message.get(1)?, user, is_open: inode != 0 })
+            Some(SocketEntry { state: *message.get(1)?, user, inode: inode.into() })
         })
     }
 
     fn ask<T>(&mut self, own: SocketAddr, peer: SocketAddr, decode: fn(&[u8]) -> Option<T>) -> Option<T> {
+        self.send(&request(own, peer, device_of(own)), decode)
+    }
+
+    fn send<T>(&mut self, request: &[u8], decode: fn(&[u8]) -> Option<T>) -> Option<T> {
         use rustix::net::{
             AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
         };
@@ -133,7 +139,7 @@ impl PeerProbe {
                 socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG)).ok();
         }
         let netlink_socket = self.netlink_socket.as_ref()?;
-        send(netlink_socket, &request(own, peer), SendFlags::empty()).ok()?;
+        send(netlink_socket, request, SendFlags::empty()).ok()?;
         let mut response = [0; 1024];
         // The kernel queues its response before `send` returns.
         let (_, length) = recv(netlink_socket, &mut response[..], RecvFlags::empty()).ok()?;
@@ -143,7 +149,7 @@ impl PeerProbe {
 
 /// Encodes Linux's `struct nlmsghdr` and `struct inet_diag_req_v2`.
 #[cfg(target_os = "linux")]
-fn request(own: SocketAddr, peer: SocketAddr) -> Vec<u8> {
+fn request(own: SocketAddr, peer: SocketAddr, device: u32) -> Vec<u8> {
     const LENGTH: u32 = 72;
     const REQUEST: u16 = 1;
     const TCP: u8 = 6;
@@ -165,12 +171,20 @@ fn request(own: SocketAddr, peer: SocketAddr) -> Vec<u8> {
         }
         bytes.extend(address);
     }
-    let device = if let SocketAddr::V6(own) = own { own.scope_id() } else { 0 };
     bytes.extend(device.to_ne_bytes());
     // No cookie is needed, because the addresses identify the socket.
     bytes.extend([0xff; 8]);
     bytes
 }
+
+#[cfg(target_os = "linux")]
+fn device_of(address: SocketAddr) -> u32 {
+    if let SocketAddr::V6(address) = address { address.scope_id() } else { 0 }
+}
+
+/// The index of `lo` in every network namespace.
+#[cfg(target_os = "linux")]
+const LOOPBACK_DEVICE: u32 = 1;
 
 /// `SOCK_DIAG_BY_FAMILY`: the message type of the request and of a successful response.
 #[cfg(target_os = "linux")]

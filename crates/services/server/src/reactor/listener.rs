@@ -54,6 +54,11 @@ impl<D: Copy + Debug> Listener<D> {
         self.listener.local_addr()
     }
 
+    /// Whether the kernel can tell who connects to this port.
+    pub(super) fn can_check_users(&self) -> bool {
+        super::owner::can_check(&self.listener)
+    }
+
     /// Notes that connections are pending.
     pub(super) fn mark_ready(&mut self) {
         self.ready = true;

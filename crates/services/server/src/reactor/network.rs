@@ -24,7 +24,7 @@ impl Reactor {
                 let Some((stream, peer)) = self.ports.accept(listener, now) else { break };
                 if server.is_box() && !Tier::Streams.admits(&stream) {
                     server.lacks_descriptors(peer);
-                } else if self.admits_client(listener, &stream, server)
+                } else if self.guards.admit_client(server.guard_of(listener), &stream)
                     && let Some(conn) = server.accepted_for_agent(listener, peer, now)
                 {
                     let tls =

@@ -136,6 +136,10 @@ impl Socket {
         Some((self.stream.local_addr().ok()?, self.peer))
     }
 
+    pub(super) fn stream(&self) -> &TcpStream {
+        &self.stream
+    }
+
     /// The time of the first write since the peer last sent anything.
     pub(super) fn unanswered_since(&self) -> Option<Time> {
         self.unanswered_since

@@ -27,6 +27,11 @@ impl Reactor {
             if let (Some(peers), Some(remote)) = (&mut self.anonymous, remote) {
                 peers.note(remote, &step, Time::since_start(self.started.elapsed()));
             }
+            let step = match step {
+                Ok(Progress::Dialled) => self.check_dialled(conn, server).map(|()| Progress::Dialled),
+                step => step,
+            };
+            let Some(socket) = self.sockets.get_mut(&conn) else { return };
             match step {
                 Ok(Progress::NotYet) => return,
                 Ok(progress) => {
@@ -191,7 +196,7 @@ impl Reactor {
                     server.lacks_descriptors(peer);
                     continue;
                 }
-                if kind == PortKind::Links && !self.admits_link(&stream) {
+                if !self.guards.admit(kind, &stream, peer) {
                     continue;
                 }
                 let conn = if is_session && server.has_control_port() {

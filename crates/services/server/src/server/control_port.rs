@@ -1,9 +1,10 @@
-//! What the host needs in order to let only the owner control a box.
+//! What the host needs in order to let only the owner control a box, and reach its guarded ports.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Guard, SecretText};
+use ovid_overlay::Place;
 
-use super::connections::Destination;
+use super::connections::Stage;
 use super::core::Role;
 use super::{AnyCore, Caller, ConnId, ListenerId, PortKind, Server};
 
@@ -36,7 +37,16 @@ impl Server {
     /// How the agent of `listener` wants it guarded.
     pub(crate) fn guard_of(&self, listener: ListenerId) -> Option<Guard> {
         let AnyCore::Box(core) = &self.core else { return None };
-        let Destination::At(port) = core.connections.ports.destination(listener)? else { return None };
-        core.role.guard_of(core.role.agent_name(port.agent), port.id)
+        let (agent, port) = core.connections.ports.first_at(listener)?;
+        core.role.guard_of(core.role.agent_name(agent), port)
+    }
+
+    /// Whether `conn` is being dialled for an overlay that admits only the owner.
+    pub(crate) fn dials_guarded_overlay(&self, conn: ConnId) -> bool {
+        let AnyCore::Box(core) = &self.core else { return false };
+        let Some(connection) = core.connections.get(conn) else { return false };
+        let Stage::Dialling(token) = connection.stage else { return false };
+        let guard = |place: Place| core.role.guard_of(core.role.agent_name(connection.agent), place.port());
+        Place::of_dial(token).and_then(guard).is_some()
     }
 }

@@ -162,7 +162,9 @@ fn a_long_poll_ends_at_a_change_at_its_time_limit_or_when_the_client_leaves() {
 fn a_port_for_other_machines_needs_a_decision_about_tokens() {
     let error = |attrs| configure(attrs).err().map_or_default(|mistake| mistake.to_string());
     assert!(error(json!({"http": "0.0.0.0:80"})).contains("set \"tokens\""));
-    assert_eq!(error(json!({"http": "0.0.0.0:80", "tokens": []})), "");
+    assert!(error(json!({"http": "0.0.0.0:80", "tokens": []})).contains("\"admit_all\": true"));
+    assert_eq!(error(json!({"http": "0.0.0.0:80", "admit_all": true})), "");
+    assert!(error(json!({"tokens": ["t"], "admit_all": true})).contains("remove one"));
     for tokens in [json!("hush"), json!(["hush hush"]), json!([""])] {
         assert_eq!(
             error(json!({"tokens": tokens})),

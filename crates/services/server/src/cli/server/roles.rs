@@ -45,6 +45,14 @@ pub(super) struct RoleArgs {
     options: OverlayOptions,
 }
 
+impl RoleArgs {
+    /// Whether peers keep a connection open until it is accepted. A node of `gen_hypar` sends a reply and
+    /// closes at once, and then the kernel cannot tell its user.
+    pub(super) fn peers_stay_open(&self) -> bool {
+        Dialect::from(self.wire) != Dialect::GenHypar
+    }
+}
+
 /// The process of a lab other than the chat room, if any.
 pub(super) struct Role(Option<LabProcess>);
 

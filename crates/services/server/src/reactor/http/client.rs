@@ -68,9 +68,11 @@ pub(super) async fn serve(
     is_spare: bool,
     closing: watch::Receiver<()>,
 ) {
-    // Only loopback is protected from DNS rebinding, which would let a web page act as the owner.
-    let is_owner =
-        port.marks_owner && owner::is_loopback(stream.local_addr()) && owner::check(&stream).is_ok();
+    // Only loopback and closed ports are protected from DNS rebinding, which would let a web page act as the
+    // owner.
+    let needs_check =
+        port.settings.access.is_closed() || (port.marks_owner && owner::is_loopback(stream.local_addr()));
+    let is_owner = needs_check && owner::check(&stream).is_ok();
     let served = match set_up(stream) {
         Ok((stream, _)) if is_spare && timeout(SPARE_IDLE_TIMEOUT, stream.readable()).await.is_err() => {
             Ok(())

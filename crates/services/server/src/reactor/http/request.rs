@@ -123,7 +123,8 @@ impl Call {
         client.has_unread.store(!body.is_end_stream(), Ordering::Relaxed);
         let mut request = read_head(head)?;
         request.peer = Some(client.peer);
-        if client.is_owner {
+        settings.access.refuse_strangers(&request, client.is_owner)?;
+        if client.is_owner && client.port.marks_owner {
             request = request.by_owner();
         }
         request.user = settings.admit(&request, client.at)?;

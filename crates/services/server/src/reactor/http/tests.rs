@@ -36,10 +36,8 @@ impl Connection {
         let port = Arc::new(Port::new(settings, None, sender, waker, Instant::now().into_std()));
         let (client, stream) = duplex(1 << 16);
         let closing = watch::Sender::new(());
-        tokio::spawn(
-            Arc::new(Client::new(port, ([127, 0, 0, 1], 80).into(), ([127, 0, 0, 1], 1).into(), false))
-                .serve(stream, closing.subscribe()),
-        );
+        let accepted = Client::new(port, ([127, 0, 0, 1], 80).into(), ([127, 0, 0, 1], 1).into(), false);
+        tokio::spawn(Arc::new(Client { is_owner: true, ..accepted }).serve(stream, closing.subscribe()));
         Self { client, events, _closing: closing }
     }
 

@@ -12,7 +12,7 @@ const PEER_TO_PEER_TYPE: &str = "herd";
 impl Server {
     pub(crate) fn is_anonymous_port(&self, listener: ListenerId) -> bool {
         let AnyCore::Box(core) = &self.core else { return false };
-        core.connections.ports.agent_of(listener).is_some_and(|agent| core.role.is_peer_to_peer(agent))
+        core.connections.ports.first_at(listener).is_some_and(|(agent, _)| core.role.is_peer_to_peer(agent))
     }
 
     pub(crate) fn is_anonymous_dial(&self, conn: ConnId) -> bool {

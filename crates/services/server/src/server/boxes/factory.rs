@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 
 use hmac::{Hmac, KeyInit, Mac};
 use log::warn;
-use ovid_agent::{AnyAgent, ErasedAgent, Secret, Setup};
+use ovid_agent::{AnyAgent, ErasedAgent, Guard, Secret, Setup};
 use ovid_log::raft::Raft;
 use ovid_log::replicated::{Goal, Identity, LOG_ROUTE, Replicated, ReplicatedLog};
 use ovid_log::types::make_any;
+use ovid_overlay::Place;
 use ovid_overlay::overlaid::Overlaid;
 use serde_json::Value;
 use sha2::Sha256;
@@ -48,6 +49,15 @@ impl BoxRole {
                 return None;
             }
         };
+        // Unless its members show certificates, an overlay on loopback follows the rule for unencrypted links.
+        if let Some(OverlayChoice { settings, .. }) = &overlay
+            && settings.at.ip().to_canonical().is_loopback()
+            && !(self.at_start.plain || (settings.tls && self.at_start.encrypts_links()))
+        {
+            let refusal = "this overlay admits only the user who runs the box: run all boxes as one user, or set \
+                           \"plain\": true in the settings of all boxes\n";
+            setup.guard_port(Place(0).port(), Guard::OwnerOnly { refusal });
+        }
         self.guards.insert(id.to_string(), setup.guards().to_vec());
         let agent = match overlay {
             Some(OverlayChoice { settings, routes }) => {

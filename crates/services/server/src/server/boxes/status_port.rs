@@ -135,13 +135,13 @@ impl Core<BoxRole> {
         role.status_port.open(role.address.ip(), role.place.ip(), outputs);
     }
 
-    /// Logs that the port is open, and warns if it is insecure.
+    /// Logs that the port is open, and warns if its address suggests clients that it would refuse.
     pub(super) fn status_port_opened(&self, at: SocketAddr) {
         let Some(HttpPort { access, .. }) = &self.role.status_port.wanted else { return };
-        if !at.ip().is_loopback() && !access.is_limited() {
+        if !at.ip().is_loopback() && access.is_closed() {
             warn!(
-                "server: everyone who can reach the status page can read it at={at}: \
-                 add \"users\" to the setting \"http\" of the box"
+                "server: the status page refuses other users and machines at={at}: add \"users\", \
+                 \"tokens\" or \"admit_all\": true to the setting \"http\" of the box"
             );
         }
         info!("server: status page at={at}");

@@ -217,11 +217,11 @@ impl Ports {
         }
     }
 
-    /// The agent that has opened a listener, or one of those that share it.
-    pub(in crate::server) fn agent_of(&self, listener: ListenerId) -> Option<Peer> {
+    /// The port of a listener, or the first of those that share it.
+    pub(in crate::server) fn first_at(&self, listener: ListenerId) -> Option<(Peer, PortId)> {
         match &self.listeners.get(&listener)?.target {
-            Target::Port(agent, _) => Some(*agent),
-            Target::Shared { names, .. } => names.values().next().map(|(agent, _)| *agent),
+            Target::Port(agent, id) => Some((*agent, *id)),
+            Target::Shared { names, .. } => names.values().next().copied(),
         }
     }
 

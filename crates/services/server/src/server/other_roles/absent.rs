@@ -39,6 +39,10 @@ impl Server {
         false
     }
 
+    pub(crate) fn dials_guarded_overlay(&self, _: ConnId) -> bool {
+        false
+    }
+
     pub(crate) fn halted(&mut self) -> Option<String> {
         None
     }

@@ -17,6 +17,12 @@ pub(super) struct RoleArgs {
     pub(super) overlay: bool,
 }
 
+impl RoleArgs {
+    pub(super) fn peers_stay_open(&self) -> bool {
+        true
+    }
+}
+
 pub(super) struct Role;
 
 impl Role {

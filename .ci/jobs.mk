@@ -353,6 +353,9 @@ simulations: $(build)
 	for flags in $$scenarios 'keys --servers 4 --failure-model send'; do
 		$(ovid) sim $$flags --seed $(first-seed) --runs $(call size,10,200) --jobs 1 || failed=1
 	done
+	for name in $$($(ovid) sim list | awk -F: '/^[a-z]/ { name = $$1 } /only if named: restarts/ { print name }'); do
+		$(ovid) sim $$name --faults all,restarts --seed $(first-seed) --runs $(call size,3,100) --jobs 1 || failed=1
+	done
 	[ -z "$${failed:-}" ]
 simulations/herd: private inputs = $(services)
 simulations/herd: $(build)

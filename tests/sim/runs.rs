@@ -89,6 +89,24 @@ fn every_scenario_holds_for_some_seeds_on_every_carrier_and_with_both_failure_mo
 }
 
 #[test]
+fn services_make_progress_in_every_phase_of_restarts() {
+    for_each_scenario(|scenario| {
+        for seed in tiers::sample(1..=3).filter(|_| scenario.supports_restarts()) {
+            let usual = scenario.default_plan();
+            let mut plan = Plan { seed, steps: tiers::size(10, usual.steps), ..usual };
+            plan.faults.insert(Fault::Restarts);
+            assert_eq!(validate(scenario, &plan), Ok(()));
+            assert_eq!(
+                scenario.run(&plan, None).violation,
+                None,
+                "{}",
+                replay_command("ovid", scenario, &plan)
+            );
+        }
+    });
+}
+
+#[test]
 fn a_shorter_plan_is_a_prefix_and_a_failure_shrinks_to_its_cause() {
     let plan = Plan { steps: 150, ..traffic::plan(5, FailureModel::Send) };
     let run = |plan: &Plan| traffic::run(Some(Flaw::Repeats), plan, None).violation;

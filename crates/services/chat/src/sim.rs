@@ -14,6 +14,7 @@
 mod checkers;
 mod journal;
 mod node;
+mod phases;
 pub mod sharded;
 #[cfg(test)]
 mod tests;
@@ -31,8 +32,8 @@ use ovid_log::raft::{Options, Raft};
 use ovid_log::replicated::{Identity, LOG_ROUTE, Replicated};
 use ovid_sim::address_swaps::{AddressSwaps, exchange};
 use ovid_sim::{
-    Carrier, Checker, Delay, FailureModel, Fault, Outcome, PartitionId, Plan, Scenario, Service, Settings,
-    Severity, World, run_service_with_rollbacks,
+    Carrier, Checker, Delay, FailureModel, Fault, Outcome, PartitionId, Plan, Quorum, Scenario, Service,
+    Settings, Severity, World, run_service_with_rollbacks,
 };
 use ovid_trace::Event;
 
@@ -77,6 +78,10 @@ impl Scenario for MessengerScenario {
         64
     }
 
+    fn supports_restarts(&self) -> bool {
+        true
+    }
+
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
         let mut chat = Chat::new(plan, Setting::of(plan), |messenger| messenger);
         run_service_with_rollbacks(&mut chat, plan, trace)
@@ -100,6 +105,8 @@ struct Chat {
     /// The servers' wall clocks.
     calendars: Vec<Calendar>,
     calendar_rng: Rng,
+    /// The length of the journal when the current phase of the fault `restarts` began.
+    phase_begun: usize,
 }
 
 /// The random settings of one run.
@@ -278,6 +285,7 @@ impl Chat {
             severity: None,
             calendars,
             calendar_rng,
+            phase_begun: 0,
         }
     }
 
@@ -526,6 +534,20 @@ impl Service for Chat {
             Box::new(RuleChecker::new(Presence::new(native), journal, current_clients)),
             Box::new(RuleChecker::new(Times::default(), journal, current_clients)),
         ]
+    }
+
+    fn quorums(&self, _: &World<Node>) -> Vec<Quorum> {
+        (0..self.setting.clusters).map(servers_of).map(Quorum::majority).collect()
+    }
+
+    fn begin_phase(&mut self, world: &mut World<Node>, _: u64) {
+        world.set_delays(Delay::uniform_ms(1, 10), Delay::uniform_ms(0, 5));
+        self.heal_partition(world);
+        self.phase_begun = self.journal.borrow().len();
+    }
+
+    fn check_phase(&mut self, world: &mut World<Node>) -> Result<(), String> {
+        self.exchange_messages(world)
     }
 
     fn pace(&self) -> Delay {

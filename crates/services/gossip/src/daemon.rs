@@ -116,6 +116,9 @@ pub struct Gossip {
     quorum: Quorum,
     /// The next time at which member addresses are persisted.
     persist_members_at: Time,
+    /// An injected bug for testing the simulation: only live members are stored.
+    #[cfg(test)]
+    pub(crate) forgets_absent_members: bool,
 }
 
 /// A command to execute, and the response to send, once the change is persisted. A TTL report is the
@@ -188,6 +191,8 @@ impl Configure for Gossip {
             long_responses: LongResponses::default(),
             reloads: Reloads::default(),
             persist_members_at: Time::ZERO,
+            #[cfg(test)]
+            forgets_absent_members: false,
         })
     }
 }
@@ -403,9 +408,10 @@ impl Gossip {
     /// Persists the changes that the clusters made without a client request.
     fn persist_changes(&mut self, now: Time, out: &mut Outbox<Local>) {
         let mut values = self.bridge.as_mut().map_or_default(GossiperlBridge::take_subscribers);
-        let (host, mut has_first_peer) = (&self.settings.host, false);
+        let (host, mut has_new_peers) =
+            (&self.settings.host, std::mem::take(&mut self.quorum.has_new_addresses));
         for overlay in &mut self.overlays {
-            has_first_peer |= overlay.take_first_peer();
+            has_new_peers |= overlay.take_new_peers();
             values.append(&mut overlay.to_persist);
             values.extend(overlay.take_reports(now));
             for command in std::mem::take(&mut overlay.executed) {
@@ -413,7 +419,7 @@ impl Gossip {
             }
         }
         self.propose(0, values, out);
-        if has_first_peer {
+        if has_new_peers {
             self.persist_members(out);
         }
     }

@@ -5,6 +5,7 @@
 //! - *once*: between a start and the next crash, a daemon runs its event handler at most once per event.
 //! - *agree*: within 60 s of simulated time after the last fault, all daemons list the same members, all
 //!   alive, and the same services.
+//!   In each phase of the fault `restarts`, the running daemons list exactly each other as alive.
 //! - *kept*: an acknowledged service registration persists until a program deregisters the service. An
 //!   acknowledged TTL report persists until the next report.
 
@@ -22,7 +23,9 @@ use ovid_agent::time::Calendar;
 use ovid_agent::{Attrs, CommandResult, Configure as _, HostCommand, HttpRequest, Peer, Setup};
 use ovid_sim::driver::{Service, run_service};
 use ovid_sim::world::address_of;
-use ovid_sim::{Carrier, Checker, Delay, FailureModel, Fault, Outcome, Plan, Scenario, Settings, World};
+use ovid_sim::{
+    Carrier, Checker, Delay, FailureModel, Fault, Outcome, Plan, Quorum, Scenario, Settings, World,
+};
 use ovid_trace::Event;
 use serde_json::{Value, json};
 
@@ -64,6 +67,10 @@ impl Scenario for GossipDaemon {
         carrier.faults().into_iter().chain(of_datagrams).filter(|fault| *fault != Fault::Torn).collect()
     }
 
+    fn supports_restarts(&self) -> bool {
+        true
+    }
+
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
         run_service(&mut Daemons::default(), plan, trace)
     }
@@ -74,6 +81,8 @@ impl Scenario for GossipDaemon {
 struct Daemons {
     members: u32,
     events: u64,
+    /// Whether daemons start without `--join`, as they do in the phases of the fault `restarts`.
+    omits_join: bool,
     handled: Arc<Mutex<Handled>>,
 }
 
@@ -93,6 +102,7 @@ impl Service for Daemons {
     fn make(&mut self, peer: Peer, seed: u64) -> Gossip {
         let at = |peer: Peer| SocketAddr::new(address_of(peer), PORT);
         let key = Key::new([7; 32]).to_text();
+        let join = if self.omits_join { Vec::new() } else { vec![at(Peer(0)), at(Peer(1))] };
         let attrs = json!({
             "name": peer.to_string(),
             "rack": (peer.0 % 2).to_string(),
@@ -108,7 +118,7 @@ impl Service for Daemons {
             "overlays": [{
                 "at": at(peer),
                 "key": key,
-                "join": [at(Peer(0)), at(Peer(1))],
+                "join": join,
             }],
         });
         let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
@@ -173,6 +183,18 @@ impl Service for Daemons {
 
     fn checkers(&mut self) -> Vec<Box<dyn Checker<Gossip>>> {
         vec![Box::new(Once(Arc::clone(&self.handled))), Box::new(Kept::default()), Box::new(Agree)]
+    }
+
+    fn quorums(&self, world: &World<Gossip>) -> Vec<Quorum> {
+        vec![Quorum::any(2, world.peers())]
+    }
+
+    fn begin_phase(&mut self, _: &mut World<Gossip>, _: u64) {
+        self.omits_join = true;
+    }
+
+    fn check_phase(&mut self, world: &mut World<Gossip>) -> Result<(), String> {
+        Agree.settled(world)
     }
 
     fn pace(&self) -> Delay {
@@ -294,7 +316,7 @@ impl Checker<Gossip> for Agree {
     }
 
     fn settled(&mut self, world: &World<Gossip>) -> Result<(), String> {
-        let members = world.peers().count();
+        let members = world.peers().filter(|peer| world.is_alive(*peer)).count();
         let mut digests = SortedMap::new();
         for peer in world.peers() {
             let Some(daemon) = world.agent(peer) else { continue };

@@ -32,6 +32,7 @@
 mod checkers;
 mod journal;
 mod machines;
+mod phases;
 #[cfg(test)]
 mod tests;
 mod workload;
@@ -48,7 +49,8 @@ use ovid_agent::{Agent, Attrs, Configure as _, Peer, Session, Setup};
 use ovid_sim::driver::{Service, run_service};
 use ovid_sim::world::address_of;
 use ovid_sim::{
-    Carrier, Checker, CommandOutcome, Delay, FailureModel, Fault, Outcome, Plan, Scenario, Settings, World,
+    Carrier, Checker, CommandOutcome, Delay, FailureModel, Fault, Outcome, Plan, Quorum, Scenario, Settings,
+    World,
 };
 use ovid_trace::Event;
 use serde_json::json;
@@ -57,7 +59,7 @@ use self::checkers::{
     Agree, Delivered, Held, Kept, Members, Once, Order, Privacy, RecipientFollows, Revoked,
 };
 use self::journal::{Entry, Journal, add};
-use self::machines::{MachineEvent, Machines};
+use self::machines::Machines;
 use crate::groups::Herd;
 use crate::groups::console::Answer;
 use crate::groups::group::{GroupRef, INVITATION_PREFIX};
@@ -99,6 +101,10 @@ impl Scenario for HerdScenario {
         carrier.faults().into_iter().chain(others).collect()
     }
 
+    fn supports_restarts(&self) -> bool {
+        true
+    }
+
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
         run_service(&mut People::new(plan, watched), plan, trace)
     }
@@ -138,6 +144,8 @@ struct People<A> {
     /// All invitations to private groups so far, including closed ones.
     invitations: Vec<String>,
     host: Host<A>,
+    /// The current phase of the fault `restarts`.
+    phase: u64,
 }
 
 /// Wraps a node in an agent that records the node's events in the journal.
@@ -190,6 +198,7 @@ impl<A> People<A> {
             groups,
             invitations,
             host,
+            phase: 0,
         }
     }
 }
@@ -278,10 +287,23 @@ impl<A: HasHerd + 'static> Service for People<A> {
     }
 
     fn last_act(&mut self, world: &mut World<A>) {
-        for peer in world.peers() {
-            self.handle_machine(world, peer, MachineEvent::Online);
-        }
-        self.handle_machine(world, Peer(0), MachineEvent::StopCopy);
+        self.end_machine_events(world);
+    }
+
+    /// Nodes behind NAT need a relay, but either of the two is enough.
+    fn quorums(&self, world: &World<A>) -> Vec<Quorum> {
+        let (relays, others): (Vec<_>, Vec<_>) = world.peers().take(self.users).partition(|it| it.0 < RELAYS);
+        vec![Quorum::any(1, relays), Quorum::any(2, others)]
+    }
+
+    fn begin_phase(&mut self, world: &mut World<A>, phase: u64) {
+        self.end_machine_events(world);
+        self.phase = phase;
+        self.write_in_phase(world);
+    }
+
+    fn check_phase(&mut self, world: &mut World<A>) -> Result<(), String> {
+        self.check_shown_in_phase(world)
     }
 
     fn pace(&self) -> Delay {

@@ -21,12 +21,14 @@ pub(crate) struct Upgrade {
     level: u8,
     /// Whether some replica has received a request from a gateway.
     pub(crate) is_wanted: bool,
+    /// Whether the log has reported its level, as only a replicated log does.
+    pub(crate) is_replicated: bool,
     propose_at: Time,
 }
 
 impl Upgrade {
     pub(crate) fn at_level(level: u8, is_wanted: bool) -> Self {
-        Self { level, is_wanted, propose_at: Time::ZERO }
+        Self { level, is_wanted, is_replicated: false, propose_at: Time::ZERO }
     }
 
     /// Takes the next step towards enabling indexes. Returns the reason why the shard is not ready yet.
@@ -77,6 +79,9 @@ impl Kvs {
                     *change = Change::Refuse;
                 }
                 out.propose(HttpMessage::Request(request).encoded());
+            }
+            Action::Read { is_stale: true, .. } if self.upgrade.is_replicated => {
+                self.reads.await_contact(from, request, out);
             }
             Action::Read { is_stale: true, .. } | Action::Watch { is_stale: true, .. } => {
                 self.read(now, from, request, out);

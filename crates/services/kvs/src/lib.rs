@@ -350,6 +350,7 @@ impl Agent for Kvs {
 
     fn set_feature_level(&mut self, level: u8) {
         self.upgrade = Upgrade::at_level(level, self.upgrade.is_wanted);
+        self.upgrade.is_replicated = true;
     }
 
     fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {

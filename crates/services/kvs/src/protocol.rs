@@ -87,6 +87,14 @@ pub enum Reply {
     NotReady(String),
     /// This replica's log has failed. A write may still take effect.
     Failed(String),
+    /// Like `Found`, for a stale read from a replica that is not the leader.
+    FoundStale {
+        index: u64,
+        items: Vec<Item>,
+        next: Option<String>,
+        age_ms: u64,
+        has_leader: bool,
+    },
 }
 
 /// The result of a write.
@@ -132,6 +140,7 @@ encoded! {
         3 "watched" => Watched { has_changed },
         4 "not-ready" => NotReady(why),
         5 "failed" => Failed(why),
+        6 "found-stale" => FoundStale { index, items, next, age_ms, has_leader },
     }
 }
 encoded! { enum Verdict { 1 => Applied, 2 => Conflict, 3 => Full } }
@@ -199,7 +208,7 @@ impl HttpMessage {
                 let rest: &[u8] = reader.slice();
                 Some(Routed::Request { key: Some(str::from_utf8(rest.get(..len)?).ok()?), call })
             }
-            (0x82, call, 1..=4) => Some(Routed::Answer { call, outcome: Outcome::Final }),
+            (0x82, call, 1..=4 | 6) => Some(Routed::Answer { call, outcome: Outcome::Final }),
             _ => None,
         }
     }

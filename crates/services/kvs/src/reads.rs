@@ -8,6 +8,7 @@ use ovid_agent::budget::Budget;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{Outbox, Peer};
+use ovid_log::replicated::LeaderContact;
 
 use crate::Kvs;
 use crate::message::KvsMessage;
@@ -21,6 +22,9 @@ pub(crate) struct Reads {
     last_token: u64,
     /// The reads that wait for a barrier, by token, each with its time of arrival.
     unconfirmed: SortedMap<u64, (Time, Peer, Message)>,
+    /// The stale reads that wait for the log's last contact with a leader, which it reports in the same turn.
+    stale: Vec<(Peer, Request)>,
+    contact: Option<LeaderContact>,
     /// The sender, call ID and expiry time of each watch.
     watches: SortedMap<WatchId, (Peer, u64, Time)>,
     expiries: SortedSet<(Time, WatchId)>,
@@ -46,6 +50,21 @@ impl Reads {
         self.last_token += 1;
         self.unconfirmed.insert(self.last_token, (now, from, read));
         out.barrier(self.last_token);
+    }
+
+    pub(crate) fn await_contact(&mut self, from: Peer, read: Request, out: &mut Outbox<Message>) {
+        self.stale.push((from, read));
+        out.barrier(LeaderContact::BARRIER);
+    }
+
+    /// Adds the age of the state to the result of a stale read, unless this replica is the leader.
+    fn with_age(&self, reply: Reply) -> Reply {
+        match (reply, self.contact.filter(|contact| *contact != LeaderContact::CURRENT)) {
+            (Reply::Found { index, items, next }, Some(LeaderContact { age_ms, has_leader })) => {
+                Reply::FoundStale { index, items, next, age_ms, has_leader }
+            }
+            (reply, _) => reply,
+        }
     }
 
     pub(crate) fn unconfirmed(&self, token: u64) -> Option<(Peer, &Message)> {
@@ -107,6 +126,13 @@ impl Reads {
 
 impl Kvs {
     pub(crate) fn on_barrier(&mut self, now: Time, token: u64, out: &mut Outbox<Message>) {
+        if let Some(contact) = LeaderContact::of_token(token) {
+            self.reads.contact = Some(contact);
+            for (from, read) in std::mem::take(&mut self.reads.stale) {
+                self.read(now, from, read, out);
+            }
+            return;
+        }
         match self.reads.unconfirmed.remove(&token) {
             Some((_, from, Message::Text(KvsMessage::Ask(ask)))) => {
                 self.reads.answered += 1;
@@ -132,14 +158,14 @@ impl Kvs {
             self.reads.budget.spend(now, 10 + self.state.keys() / 5000);
         }
         let reply = match &request.action {
-            Action::Read { with_values, from, .. } => {
+            Action::Read { is_stale, with_values, from } => {
                 let found = self.state.read(&request, *with_values, from.as_deref());
                 if let (Reply::Found { items, .. }, true) = (&found, request.is_prefix) {
                     self.reads.budget.spend(now, items.iter().map(Item::cost).sum());
                 }
                 if self.reads.admits(now, &found) {
                     self.reads.answered += 1;
-                    found
+                    if *is_stale { self.reads.with_age(found) } else { found }
                 } else {
                     Reply::NotReady("too many large values are being read".to_owned())
                 }

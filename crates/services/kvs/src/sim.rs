@@ -5,7 +5,7 @@
 //!
 //! Checked properties: the history that clients observe is linearizable, and a crash loses no committed
 //! record. After all faults have ended, every command of a running client gets a response, and every client
-//! can read every key.
+//! can read every key. In each phase of the fault `restarts`, every client can read or write every key.
 
 pub mod boxes;
 mod checkers;
@@ -19,14 +19,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ovid_agent::rng::{Probability, Rng};
-use ovid_agent::sorted::SortedSet;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::{Agent, Peer, Port, Session};
 use ovid_log::raft::{Message, Options, Raft};
 use ovid_log::replicated::{Identity, LOG_ROUTE, Replicated, ReplicatedMessage};
 use ovid_sim::address_swaps::{AddressSwaps, exchange};
 use ovid_sim::histories::{Asked, Histories};
 use ovid_sim::{
-    Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
+    Carrier, Checker, Delay, Fault, Outcome, Plan, Quorum, Scenario, Service, Settings, Severity, World,
+    run_service,
 };
 use ovid_trace::Event;
 
@@ -78,6 +79,10 @@ impl Scenario for ReplicatedKvsScenario {
         carrier.faults().into_iter().chain([Fault::Damage, Fault::DiskError, Fault::Drift]).collect()
     }
 
+    fn supports_restarts(&self) -> bool {
+        true
+    }
+
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
         ovid_sim::run_service_with_rollbacks(&mut Cluster::replicated_of(plan, store), plan, trace)
     }
@@ -116,9 +121,38 @@ struct Users {
     waiting: SortedSet<Peer>,
     /// Whether all faults have ended and the final commands have been sent.
     closing: bool,
+    /// For each client, how many keys it has yet to use in this phase of the fault `restarts`.
+    unused: SortedMap<Peer, u64>,
+    /// The clients whose pending command is an attempt to use the next of those keys.
+    probing: SortedSet<Peer>,
+    /// The number of attempts so far, which makes their values unique.
+    probes: u64,
 }
 
 impl Users {
+    fn begin_phase(&mut self, clients: impl Iterator<Item = Peer>) {
+        self.unused = clients.map(|client| (client, KEYS)).collect();
+    }
+
+    /// Makes each idle user use the next key, until all have used every key. Users of the client port write.
+    /// The others read, because the low session limit lets their sessions evict each other indefinitely.
+    fn check_phase<M: ServiceMessage>(&mut self, world: &mut World<Node<M>>) -> Result<(), String> {
+        self.unused.retain(|_, keys| *keys > 0);
+        for (&client, keys) in &self.unused {
+            if self.waiting.insert(client) {
+                self.probing.insert(client);
+                self.probes += 1;
+                let line = match world.agent(client) {
+                    Some(Node::Http(_)) => format!("put k{} probe{}", keys - 1, self.probes),
+                    _ => format!("get k{}", keys - 1),
+                };
+                world.command(client, USER, &line);
+            }
+        }
+        let late = self.unused.first_key_value();
+        late.map_or(Ok(()), |(client, keys)| Err(format!("client {client} cannot use k{}", keys - 1)))
+    }
+
     /// Each idle user sends a command with a probability of 50%.
     fn act<M: ServiceMessage>(
         &mut self,
@@ -341,6 +375,18 @@ impl<M: ServiceMessage> Service for Cluster<M> {
             checkers.insert(1, Box::new(Durable::default()));
         }
         checkers
+    }
+
+    fn quorums(&self, _: &World<Node<M>>) -> Vec<Quorum> {
+        vec![Quorum::majority(self.stores())]
+    }
+
+    fn begin_phase(&mut self, _: &mut World<Node<M>>, _: u64) {
+        self.users.borrow_mut().begin_phase(self.clients());
+    }
+
+    fn check_phase(&mut self, world: &mut World<Node<M>>) -> Result<(), String> {
+        self.users.borrow_mut().check_phase(world)
     }
 
     fn pace(&self) -> Delay {

@@ -362,6 +362,10 @@ impl ReplicatedLog for JetStream {
         self.connection.next_request().map(HostRequest::Network).or_else(|| self.monitors.next_request())
     }
 
+    fn leader_contact_at(&self) -> Option<Time> {
+        self.leadership.contact_at
+    }
+
     fn deadline(&self) -> Option<Time> {
         match self.phase {
             Phase::New | Phase::Failed(_) => None,

@@ -570,6 +570,10 @@ impl ReplicatedLog for Raft {
         .min()
     }
 
+    fn leader_contact_at(&self) -> Option<Time> {
+        self.pending_reads.contact_at
+    }
+
     fn status(&self) -> Status {
         self.describe()
     }

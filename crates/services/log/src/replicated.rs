@@ -30,6 +30,7 @@
 mod audit;
 mod backlog;
 mod commands;
+mod contact;
 mod exclusion;
 mod goal;
 mod level;
@@ -54,6 +55,7 @@ use ovid_agent::{
 
 use self::audit::Audits;
 use self::backlog::Backlog;
+pub use self::contact::LeaderContact;
 pub use self::exclusion::refuse_request;
 pub use self::goal::Goal;
 use self::level::Level;

@@ -78,6 +78,10 @@ impl Scenario for OverlayScenario {
         if period_ms == 0 { String::new() } else { format!(" --optimise-period-ms {period_ms}") }
     }
 
+    fn supports_restarts(&self) -> bool {
+        true
+    }
+
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
         run_service(&mut Overlay::new(plan, self.optimise_period, None), plan, trace)
     }

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ovid_agent::{HttpRequest, HttpResponse};
+use ovid_log::replicated::LeaderContact;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 
@@ -186,11 +187,11 @@ pub fn read_options(request: &HttpRequest) -> Result<ReadOptions, HttpResponse> 
 }
 
 /// Adds the headers that clients need in the response to every read, including a 404.
-pub fn with_index(response: HttpResponse, index: u64, has_leader: bool) -> HttpResponse {
+pub fn with_index(response: HttpResponse, index: u64, contact: LeaderContact) -> HttpResponse {
     response
         .with_header("x-consul-index", index.max(1).to_string())
-        .with_header("x-consul-knownleader", if has_leader { "true" } else { "false" })
-        .with_header("x-consul-lastcontact", "0")
+        .with_header("x-consul-knownleader", if contact.has_leader { "true" } else { "false" })
+        .with_header("x-consul-lastcontact", contact.age_ms.to_string())
 }
 
 /// The response for [`Shape::Raw`]. Its headers keep browsers from rendering the value as HTML.

@@ -188,6 +188,10 @@ impl<S: StateMachine> Scenario for Simulation<S> {
         Layout::boxes(self)
     }
 
+    fn supports_restarts(&self) -> bool {
+        true
+    }
+
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
         let (seed, replay) = (plan.seed, replay_command("cargo run --", self, plan));
         // A thread cannot be stopped, so the process has to end. `eprintln` would be captured in a test.

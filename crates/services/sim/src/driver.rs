@@ -1,6 +1,6 @@
 //! Drives a simulation run of agents in a `World`. Each step may issue commands and inject a fault, and the
 //! safety checkers run after every event. After the last step all faults are healed, and the liveness
-//! checkers must pass.
+//! checkers must pass. With the fault `restarts`, its phases come between the healing and those checkers.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Peer};
 use ovid_trace::Event;
 
+use crate::restarts::{self, Action, Quorum, Restarts};
 use crate::rollbacks::{self, Forks, Rollbacks};
 use crate::{Delay, Faults, HttpReply, Outcome, Plan, Settings, Severity, UNDECIDED, Violation, World};
 
@@ -84,6 +85,25 @@ pub trait Service {
     #[doc(hidden)]
     fn reported_empty_voters(&self, _world: &World<Self::Agent>) -> Vec<String> {
         Vec::new()
+    }
+
+    /// For the fault `restarts`: the servers that stop and start, and how many of them must run. Called at
+    /// the end of each phase.
+    #[doc(hidden)]
+    fn quorums(&self, _world: &World<Self::Agent>) -> Vec<Quorum> {
+        Vec::new()
+    }
+
+    /// Called when the servers of a phase have started. In phase 0 all servers run, and the workload must end
+    /// the faults that it has injected itself.
+    #[doc(hidden)]
+    fn begin_phase(&mut self, _world: &mut World<Self::Agent>, _phase: u64) {}
+
+    /// Checks that the running servers have made progress in this phase, and may send requests to find out.
+    /// Called repeatedly, until it succeeds or [`Service::patience`] runs out.
+    #[doc(hidden)]
+    fn check_phase(&mut self, _world: &mut World<Self::Agent>) -> Result<(), String> {
+        Ok(())
     }
 
     /// The liveness timeout: how much simulated time the service gets to make progress after all faults have
@@ -187,6 +207,10 @@ impl<S: Service> Driver<'_, S> {
         let service = &mut *self.service;
         self.faults.heal(&mut self.world, |peer, seed| service.make(peer, seed));
         self.check(plan.steps)?;
+        // A log promises no progress after a rollback.
+        if let Some(restarts) = Restarts::of(plan).filter(|_| !self.forks.has_rolled_back) {
+            self.run_phases(restarts, plan.steps)?;
+        }
         self.service.last_act(&mut self.world);
         self.check(plan.steps)?;
         self.settle(plan.steps, Self::unsettled)?;
@@ -198,6 +222,63 @@ impl<S: Service> Driver<'_, S> {
             let empty = it.service.reported_empty_voters(&it.world);
             it.forks.settled(&it.world, &empty).err().map(|what| (rollbacks::NAME, what))
         })
+    }
+
+    /// Runs the phases of the fault `restarts`, and then starts all servers again.
+    fn run_phases(&mut self, mut restarts: Restarts, step: u64) -> Result<(), Violation> {
+        self.await_progress(0, step)?;
+        let running: Vec<Peer> = self.world.peers().filter(|peer| self.world.is_alive(*peer)).collect();
+        for phase in 1..=restarts.phases {
+            for action in restarts.next(&self.service.quorums(&self.world)) {
+                self.apply(action, step)?;
+            }
+            self.await_progress(phase, step)?;
+        }
+        running.into_iter().try_for_each(|peer| self.apply(Action::Start(peer), step))?;
+        // The final requests must succeed at their first attempt, so they must not meet a cold start.
+        self.await_progress(restarts.phases + 1, step)
+    }
+
+    fn apply(&mut self, action: Action, step: u64) -> Result<(), Violation> {
+        match action {
+            Action::Crash(peer) => self.world.crash(peer),
+            Action::Stop(peer) => self.world.stop(peer),
+            Action::Start(peer) if self.world.is_alive(peer) => {}
+            Action::Start(peer) => {
+                let agent = self.service.make(peer, self.world.seed_for(peer));
+                self.world.restart(peer, agent);
+            }
+            Action::Wait(time) => self.run_until(self.world.now() + time, step)?,
+        }
+        self.check(step)
+    }
+
+    fn await_progress(&mut self, phase: u64, step: u64) -> Result<(), Violation> {
+        let (began_at, timeout) = (self.world.now(), self.service.patience());
+        self.service.begin_phase(&mut self.world, phase);
+        self.check(step)?;
+        loop {
+            let progress = self.service.check_phase(&mut self.world);
+            self.check(step)?;
+            let progress = progress.and_then(|()| if phase == 0 { self.check_repaired() } else { Ok(()) });
+            let Err(what) = progress else { return Ok(()) };
+            if self.world.now() >= began_at.max(self.world.edited_until()) + timeout {
+                let down = self.world.peers().filter(|peer| !self.world.is_alive(*peer));
+                let down: Vec<u32> = down.map(|peer| peer.0).collect();
+                let what = format!("{timeout:?} into phase {phase}, in which {down:?} are down: {what}");
+                return Err(self.violation(restarts::NAME, step, what));
+            }
+            self.run_until(self.world.now() + PHASE_CHECK_INTERVAL, step)?;
+        }
+    }
+
+    /// A member whose disk was damaged counts for no majority until it has been repaired.
+    fn check_repaired(&self) -> Result<(), String> {
+        let quorums = self.service.quorums(&self.world);
+        let is_damaged =
+            |peer: &&Peer| self.world.durable(**peer).is_some() && !self.world.is_sound_member(**peer);
+        let damaged = quorums.iter().flat_map(Quorum::essential).find(is_damaged);
+        damaged.map_or(Ok(()), |peer| Err(format!("server {peer} does not take part in its log")))
     }
 
     /// Whether rollbacks have done more harm than the scenario's checkers allow for.
@@ -313,3 +394,4 @@ impl<S: Service> Driver<'_, S> {
 const ELECTIONS_AFTER_ROLLBACK: Duration = Duration::from_secs(3);
 const FIRST_SETTLED_CHECK: Duration = Duration::from_millis(20);
 const SETTLED_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(2);
+const PHASE_CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -169,7 +169,12 @@ impl Faults {
                     self.fill_disks(world, &peers, &mut rng, until);
                 }
             }
-            Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Torn | Fault::Drift => {}
+            Fault::Loss
+            | Fault::Duplicate
+            | Fault::Reorder
+            | Fault::Torn
+            | Fault::Drift
+            | Fault::Restarts => {}
         }
     }
 
@@ -256,7 +261,7 @@ const STEP_FAULTS_WITHOUT_DISKS: usize = 6;
 
 impl Fault {
     /// All faults, in the order in which the command line lists them.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Loss,
         Self::Duplicate,
         Self::Reorder,
@@ -270,6 +275,7 @@ impl Fault {
         Self::Damage,
         Self::DiskError,
         Self::Drift,
+        Self::Restarts,
     ];
 
     /// The fault's name on the command line.
@@ -288,6 +294,7 @@ impl Fault {
             Self::Damage => "damage",
             Self::DiskError => "disk-error",
             Self::Drift => "drift",
+            Self::Restarts => "restarts",
         }
     }
 

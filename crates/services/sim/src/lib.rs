@@ -16,6 +16,7 @@ pub mod histories;
 pub mod host_work;
 pub mod network;
 pub mod queue;
+mod restarts;
 mod rollbacks;
 mod run;
 mod scenario;
@@ -33,6 +34,8 @@ pub use self::delay::Delay;
 pub use self::driver::{Checker, Service, run_service, run_service_with_rollbacks};
 pub use self::explore::{Exploration, Model, ShortestPath, explore};
 pub use self::faults::{Faults, Severity};
+#[doc(hidden)]
+pub use self::restarts::Quorum;
 pub use self::run::{PlanError, panic_text, parse_faults, replay_command, run_safely, validate};
 pub use self::scenario::{
     Carrier, FailureModel, Fault, Figures, Outcome, Plan, Scenario, UNDECIDED, Violation,

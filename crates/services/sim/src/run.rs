@@ -101,7 +101,8 @@ pub fn validate(scenario: &dyn Scenario, plan: &Plan) -> Result<(), PlanError> {
         let (scenario, known) = (scenario.name(), known.join(", "));
         return Err(PlanError::UnfittingCarrier { scenario, carrier: plan.carrier, known });
     }
-    let possible = scenario.faults(plan.carrier);
+    let mut possible = scenario.faults(plan.carrier);
+    possible.extend(scenario.supports_restarts().then_some(Fault::Restarts));
     if let Some(&fault) = plan.faults.difference(&possible).next() {
         let (scenario, carrier, known) = (scenario.name(), plan.carrier, Fault::names(&possible));
         return Err(PlanError::UnfittingFault { scenario, carrier, fault, known });

@@ -85,6 +85,9 @@ pub enum Fault {
     DiskError,
     /// Each server's clock runs at its own rate.
     Drift,
+    /// After the last step, the servers stop and start in phases, and the service must make progress while
+    /// only a majority runs. This makes a run several times as long, so it is never part of the default.
+    Restarts,
 }
 
 /// The parameters of one run. The same plan always produces the same run.
@@ -183,6 +186,12 @@ pub trait Scenario: Sync {
     /// carrier can simulate.
     fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
         carrier.faults()
+    }
+
+    /// Whether the scenario supports [`Fault::Restarts`] in addition to its [`faults`](Self::faults).
+    #[doc(hidden)]
+    fn supports_restarts(&self) -> bool {
+        false
     }
 
     /// The maximum number of servers.

@@ -16,7 +16,8 @@ use ovid_log::raft::Raft;
 use ovid_log::replicated::{Identity, LOG_ROUTE, Replicated};
 use ovid_sim::address_swaps::AddressSwaps;
 use ovid_sim::{
-    Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
+    Carrier, Checker, Delay, Fault, Outcome, Plan, Quorum, Scenario, Service, Settings, Severity, World,
+    run_service,
 };
 use ovid_trace::Event;
 use serde_json::json;
@@ -52,6 +53,10 @@ impl Scenario for ShardedScenario {
 
     fn servers_max(&self) -> u32 {
         MessengerScenario.servers_max()
+    }
+
+    fn supports_restarts(&self) -> bool {
+        true
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
@@ -237,6 +242,20 @@ impl Service for ShardedChat {
 
     fn checkers(&mut self) -> Vec<Box<dyn Checker<Node>>> {
         self.chat.checkers()
+    }
+
+    fn quorums(&self, _: &World<Node>) -> Vec<Quorum> {
+        let shards = (0..SHARDS).map(|shard| Quorum::majority(self.members(shard)));
+        shards.chain([Quorum::any(1, servers_of(0))]).collect()
+    }
+
+    fn begin_phase(&mut self, world: &mut World<Node>, phase: u64) {
+        self.reload(world, || true);
+        self.chat.begin_phase(world, phase);
+    }
+
+    fn check_phase(&mut self, world: &mut World<Node>) -> Result<(), String> {
+        self.chat.check_phase(world)
     }
 
     fn pace(&self) -> Delay {

@@ -291,6 +291,11 @@ impl Cluster {
         self.members.iter().map(|(id, entry)| self.view(id, entry))
     }
 
+    /// The other members in ring order, which starts at a different one for each member.
+    pub(super) fn others(&self) -> impl Iterator<Item = MemberView<'_>> {
+        self.members.after(self.own).map(|(id, entry)| self.view(id, entry))
+    }
+
     pub(crate) fn member(&self, id: MemberId) -> Option<MemberView<'_>> {
         Some(self.view(id, self.members.get(id)?))
     }
@@ -299,7 +304,6 @@ impl Cluster {
         let coordinate = if id == self.own { self.position.coordinate() } else { self.coordinate_of(id) };
         let false_alarms = self.false_alarms.get(&id).copied().unwrap_or(0);
         MemberView {
-            id,
             record: &entry.record,
             state: entry.state,
             since: entry.since,
@@ -372,9 +376,23 @@ impl Cluster {
         self.contacts.add(now, contact);
     }
 
-    /// Like [`Cluster::join`], for a member known from before a restart, which may be gone for good.
-    pub(super) fn rejoin(&mut self, contact: SocketAddr) {
-        self.contacts.remember(contact);
+    /// Like [`Cluster::join`], for the stored addresses of members, which may be gone for good. They replace
+    /// those of the last call. The members in the table need no such attempts.
+    pub(super) fn remember(&mut self, addresses: &[SocketAddr]) {
+        self.contacts.forget_all_but(addresses);
+        for address in addresses {
+            if self.members.iter().all(|(_, entry)| entry.record.address != *address) {
+                self.contacts.remember(*address);
+            }
+        }
+    }
+
+    /// For how long this member has heard from nobody, if that is unusual. Its table may be that old.
+    pub(super) fn isolation(&self, now: Time) -> Option<Duration> {
+        let silence = now.since(self.heard_at);
+        let expects_others =
+            || self.is_joining() || self.others().any(|view| view.state != MemberState::Left);
+        (silence > self.settings.probe_interval * 2 && expects_others()).then_some(silence)
     }
 
     /// Leaves gracefully, so that the others do not treat this member as failed. This member then stops
@@ -463,7 +481,6 @@ impl Cluster {
 /// A read-only view of a member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberView<'c> {
-    pub id: MemberId,
     pub record: &'c Record,
     pub state: MemberState,
     /// The time at which the member entered `state`.

@@ -50,7 +50,8 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse};
-use ovid_service::consul_kv::{ReadOptions, read_options};
+use ovid_log::replicated::LeaderContact;
+use ovid_service::consul_kv::{self, ReadOptions, read_options};
 use serde_json::Value;
 
 pub(super) use self::agent::add_vitals;
@@ -88,6 +89,8 @@ pub(super) struct Local<'a> {
     pub(super) dns: Option<(SocketAddr, &'a str)>,
     pub(super) cluster: Option<&'a Cluster>,
     pub(super) has_acls: bool,
+    /// How old the directory may be, if the daemon can tell.
+    pub(super) contact: Option<LeaderContact>,
 }
 
 /// How the daemon should complete a request.
@@ -241,12 +244,13 @@ pub(super) fn read(directory: &Directory, local: Local<'_>, request: &HttpReques
     };
     let response = HttpResponse::from(answer.unwrap_or_else(|| Err(unknown(request))));
     let response = if request.param("pretty").is_some() { pretty(response) } else { response };
-    with_headers(response, directory, request, path)
+    with_headers(response, directory, local.contact.unwrap_or(LeaderContact::CURRENT), request, path)
 }
 
 fn with_headers(
     mut response: HttpResponse,
     directory: &Directory,
+    contact: LeaderContact,
     request: &HttpRequest,
     path: &[&str],
 ) -> HttpResponse {
@@ -256,10 +260,7 @@ fn with_headers(
     let Some(topic) = catalog::topic(path) else {
         return response;
     };
-    response
-        .with_header("x-consul-index", index_of(directory, &topic, request).to_string())
-        .with_header("x-consul-knownleader", "true")
-        .with_header("x-consul-lastcontact", "0")
+    consul_kv::with_index(response, index_of(directory, &topic, request), contact)
 }
 
 /// Whether the endpoint at `path` accepts only `PUT`.

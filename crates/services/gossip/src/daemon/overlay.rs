@@ -36,7 +36,8 @@ use super::directory::Directory;
 use super::events::{self, Events};
 use super::gossiperl;
 use super::handlers::{HandlerOutput, Handlers, MemberChange};
-use super::model::{ClientNotification, Command, Member, Problem, Service};
+use super::known_members::{MEMBERS_MAX, Sightings};
+use super::model::{ClientNotification, Command, Member, MemberState, Problem, Service};
 use super::page::Page;
 use super::problems;
 use super::quorum::Advert;
@@ -72,8 +73,10 @@ pub(super) struct Overlay {
     /// The checks whose stored report may be out of date.
     unsaved_reports: SortedSet<String>,
     rejected_joins: u64,
-    /// Whether this member has had a live peer since it started.
-    has_had_peer: bool,
+    /// The numbers of live members and of candidates at the last call of `take_new_peers`.
+    peer_counts: (usize, usize),
+    /// See [`Sightings::removed`].
+    removed: Vec<SocketAddr>,
     /// Loopback datagrams that could not be decrypted. They may come from gossiperl clients.
     pub(super) unopened: Vec<(SocketAddr, Bytes)>,
     pub(super) client_notifications: Vec<ClientNotification>,
@@ -174,9 +177,7 @@ impl Overlay {
         let unix_ms = calendar.unix_ms(now);
         let mut cluster = Cluster::new(cluster, unix_ms, rng.fork(), now);
         let has_contacts = !settings.join.is_empty() || settings.discovery.is_some() || !contacts.is_empty();
-        for contact in contacts {
-            cluster.rejoin(contact);
-        }
+        cluster.remember(&contacts);
         let consul = super::consul::Settings { allows_scripts: daemon.remote_scripts };
         let first = ports.first_token();
         Self {
@@ -199,7 +200,8 @@ impl Overlay {
             calendar,
             unsaved_reports: SortedSet::new(),
             rejected_joins: 0,
-            has_had_peer: false,
+            peer_counts: (1, 0),
+            removed: Vec::new(),
             unopened: Vec::new(),
             client_notifications: Vec::new(),
             to_persist: Vec::new(),
@@ -238,16 +240,20 @@ impl Overlay {
 
 /// The interface for the daemon and its clients.
 impl Overlay {
-    /// The addresses of the other live members.
-    pub(super) fn live_members(&self) -> Vec<SocketAddr> {
-        let own = self.cluster.own();
-        let others = self.cluster.members().filter(|view| view.id != own && view.state.is_alive());
-        others.map(|view| view.record.address).collect()
+    pub(super) fn take_sightings(&mut self) -> Sightings {
+        let mut sightings = Sightings { removed: std::mem::take(&mut self.removed), ..Sightings::default() };
+        for view in self.cluster.others() {
+            let list = if view.state.is_alive() { &mut sightings.live } else { &mut sightings.dead };
+            list.push(view.record.address);
+        }
+        sightings
     }
 
-    /// Returns `true` once, when this member has found its first peer.
-    pub(super) fn take_first_peer(&mut self) -> bool {
-        self.cluster.alive() > 1 && !std::mem::replace(&mut self.has_had_peer, true)
+    /// Whether members have appeared since the last call, whose addresses must survive even an early crash.
+    pub(super) fn take_new_peers(&mut self) -> bool {
+        let counts = (self.cluster.alive().min(MEMBERS_MAX), self.adverts.len());
+        let before = std::mem::replace(&mut self.peer_counts, counts);
+        counts.0 > before.0 || counts.1 > before.1
     }
 
     /// Announces that this member runs with `--voters`. Once the cluster has a Raft log, that fact is
@@ -405,6 +411,7 @@ impl Overlay {
             ClusterEvent::Member(id) => self.member_changed(now, id),
             ClusterEvent::Forgotten { name, .. } => {
                 if let Some(member) = self.directory.member(&name).cloned() {
+                    self.removed.extend((member.state == MemberState::Left).then_some(member.address));
                     self.handlers.members(now, MemberChange::Reaped, &[member]);
                 }
                 self.directory.forget(&name);

@@ -13,7 +13,9 @@
 //! - Nothing else in the daemon waits for this module, so discovery works without a quorum.
 //! - If the outcome of a failed write is unknown, its error says so.
 
+mod addresses;
 mod api;
+mod contact;
 mod group;
 mod health;
 mod links;
@@ -50,6 +52,7 @@ use self::upkeep::Upkeep;
 use self::witness::Witness;
 use super::Key;
 use super::acl::{Enforcement, Rights};
+use super::known_members::Candidates;
 use super::long_responses::LongResponse;
 use super::overlay::Overlay;
 
@@ -60,6 +63,11 @@ pub(super) struct Quorum {
     target: Option<Target>,
     /// When the current period without a usable leader began.
     leaderless_since: Option<Time>,
+    /// For each link, when its voter's status last changed.
+    status_at: SortedMap<u32, Time>,
+    /// The stored addresses of the Raft group's members, and whether a peer has reported other ones.
+    seat_addresses: Candidates,
+    pub(super) has_new_addresses: bool,
     /// What to do with the response to each client's request.
     pending: SortedMap<Exchange, (Continuation, Option<Box<Requester>>)>,
     /// The membership changes and leadership transfers in progress, by call id.
@@ -135,6 +143,9 @@ impl Quorum {
             client: Client::new(&mut Rng::new(seed), TIMING),
             target: None,
             leaderless_since: None,
+            status_at: SortedMap::new(),
+            seat_addresses: Candidates::new(),
+            has_new_addresses: false,
             pending: SortedMap::new(),
             changes: SortedMap::new(),
             last_call: 0,
@@ -250,6 +261,7 @@ impl Quorum {
             }
             LinkEvent::Down(link) => {
                 self.group.peers.remove(&link);
+                self.status_at.remove(&link);
                 self.partial.remove(&link);
                 self.filtered.remove(&link);
                 self.tell_voter(Local::Down { link });
@@ -296,7 +308,10 @@ impl Quorum {
         }
         let life = |status: &Option<Status>| status.as_ref().map(|status| status.life);
         let is_restarted = life(known) != life(&status);
+        self.has_new_addresses |=
+            known.as_ref().map(|it| &it.addresses) != status.as_ref().map(|it| &it.addresses);
         *known = status;
+        self.status_at.insert(link, now);
         if link == LOCAL {
             self.announce();
             let links = self.group.peers.keys().filter(|link| is_restarted && **link != LOCAL);

@@ -227,8 +227,9 @@ impl Gossip {
         let Some((request, exchanges)) = self.reads.pop(now) else { return };
         let rights = self.authorize(&request);
         if let (Ok(Addressee::Own(index)), Ok(rights)) = (self.overlay_of(&request), &rights)
+            && let contact = self.quorum.catalog_contact(now, &self.overlays[index], index == 0)
             && let Some((listing, response)) =
-                Listing::start(&self.overlays[index].directory.seen_with(rights), &request)
+                Listing::start(&self.overlays[index].directory.seen_with(rights), contact, &request)
         {
             let (exchanges, body) = (exchanges.into_iter().collect(), Some(Body::Listing(Box::new(listing))));
             let indenter = request.param("pretty").map(|_| Indenter::default());
@@ -257,9 +258,10 @@ impl Gossip {
             _ => {
                 let dns = self.settings.dns.map(|at| (at, &*self.settings.domain));
                 let has_acls = self.tokens.are_checked();
+                let contact = Some(self.quorum.catalog_contact(now, overlay, index == 0));
                 consul::read(
                     &directory,
-                    consul::Local { dns, cluster: Some(&overlay.cluster), has_acls },
+                    consul::Local { dns, cluster: Some(&overlay.cluster), has_acls, contact },
                     request,
                 )
             }

@@ -15,6 +15,7 @@ use serde_json::from_slice;
 use super::GOSSIPERL_KEY;
 use super::bridge::StoredSubscriber;
 use super::gossiperl::Saved;
+use super::known_members::{Candidates, with_forgotten_members};
 use super::model::{CheckDefinition, Service};
 use super::overlay::{KeyGeneration, StoredReport};
 use super::tags::StoredTag;
@@ -44,7 +45,7 @@ impl Storage {
     pub(super) fn apply(&mut self, record: &[u8]) -> Option<Change> {
         let change = Change::read(record)?;
         for (key, value) in &change.values {
-            self.set(key, value.clone());
+            self.set(key, value.clone().map(|value| with_forgotten_members(self, key, value)));
         }
         Some(change)
     }
@@ -77,6 +78,7 @@ pub(super) fn is_readable(key: &str, value: &Bytes) -> bool {
         Some("check") => from_slice::<CheckDefinition>(value).is_ok(),
         Some("tag") => from_slice::<StoredTag>(value).is_ok(),
         Some("members") => from_slice::<Vec<SocketAddr>>(value).is_ok(),
+        Some("candidates") => from_slice::<Candidates>(value).is_ok(),
         Some("keys") => from_slice::<KeyGeneration>(value).is_ok(),
         Some("report") => from_slice::<StoredReport>(value).is_ok(),
         Some("subscriber") => from_slice::<StoredSubscriber>(value).is_ok(),

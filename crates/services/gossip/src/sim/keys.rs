@@ -10,6 +10,7 @@
 //! - *one-log*: only one log ever serves clients. After the last fault, there is one group, and all its
 //!   voters catch up.
 //! - *answered*: after the last fault, every request ends, every host serves keys, and sessions expire.
+//! - *restarts*: while a majority of the voters runs, every running host can write, even without `--join`.
 
 mod checkers;
 pub(crate) mod clients;
@@ -22,23 +23,23 @@ mod tests;
 mod traffic;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::time::{Calendar, POSSIBLE_FROM_MS};
-use ovid_agent::{HttpRequest, Peer};
+use ovid_agent::{Agent as _, HttpRequest, Peer};
 use ovid_sim::{
-    Carrier, Checker, Damage, Delay, FailureModel, Fault, HttpReply, Outcome, Plan, RequestId, Scenario,
-    Service, Settings, Severity, World, run_service_with_rollbacks,
+    Carrier, Checker, Damage, Delay, FailureModel, Fault, HttpReply, Outcome, Plan, Quorum, RequestId,
+    Scenario, Service, Settings, Severity, World, run_service_with_rollbacks,
 };
 use ovid_trace::Event;
 
 use self::host::{Host, name_of};
 use self::traffic::Traffic;
 use super::HTTP;
-use crate::daemon::quorum::packet::{Change, Status};
+use crate::daemon::quorum::packet::{Change, Seat, Status};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeysScenario;
@@ -63,7 +64,11 @@ impl Scenario for KeysScenario {
     }
 
     fn faults(&self, _: Carrier) -> BTreeSet<Fault> {
-        Fault::ALL.into()
+        Fault::ALL.into_iter().filter(|fault| *fault != Fault::Restarts).collect()
+    }
+
+    fn supports_restarts(&self) -> bool {
+        true
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
@@ -84,6 +89,10 @@ struct Cluster {
     changes: u64,
     /// If this is set, only the checker of this name runs.
     only: Option<&'static str>,
+    /// The hosts that have yet to write in this phase of the fault `restarts`, with their requests in flight.
+    unwritten: BTreeMap<Peer, Option<RequestId>>,
+    /// Lets tests inject a bug into each host.
+    flaw: fn(&mut Host),
 }
 
 /// Mixed into the seed so that the scenario and the simulated world use different random streams.
@@ -107,6 +116,8 @@ impl Cluster {
             change: None,
             changes: 0,
             only: None,
+            unwritten: BTreeMap::new(),
+            flaw: |_| {},
         }
     }
 
@@ -146,7 +157,9 @@ impl Service for Cluster {
 
     fn make(&mut self, peer: Peer, seed: u64) -> Host {
         let voters = (peer.0 < self.candidates).then_some(self.size);
-        Host::new(peer, voters, &self.contacts, &self.calendars[peer.index()], seed)
+        let mut host = Host::new(peer, voters, &self.contacts, &self.calendars[peer.index()], seed);
+        (self.flaw)(&mut host);
+        host
     }
 
     fn build(&mut self, world: &mut World<Host>, plan: &Plan) {
@@ -201,14 +214,51 @@ impl Service for Cluster {
     }
 
     fn replied(&mut self, world: &mut World<Host>, reply: &HttpReply) {
+        let is_ok = reply.response().is_some_and(|response| response.status == 200);
         if self.change.take_if(|id| *id == reply.to.id).is_some() {
-            self.changes += u64::from(reply.response().is_some_and(|response| response.status == 200));
+            self.changes += u64::from(is_ok);
         }
+        self.unwritten.retain(|_, request| request.take_if(|id| *id == reply.to.id).is_none() || !is_ok);
         self.traffic.borrow_mut().replied(world, reply);
     }
 
     fn last_act(&mut self, world: &mut World<Host>) {
         self.traffic.borrow_mut().begin_probes(world);
+    }
+
+    fn quorums(&self, world: &World<Host>) -> Vec<Quorum> {
+        let seats = leader(world).map_or_default(|leader| leader.seats);
+        let is_seated = |peer: &Peer| seats.iter().any(|seat| seat.votes && seat.name == name_of(*peer));
+        let (voters, others): (Vec<_>, Vec<_>) = world.peers().partition(is_seated);
+        vec![Quorum::majority(voters), Quorum::any(0, others)]
+    }
+
+    fn begin_phase(&mut self, world: &mut World<Host>, _: u64) {
+        self.contacts.clear();
+        self.unwritten =
+            world.peers().filter(|peer| world.is_alive(*peer)).map(|peer| (peer, None)).collect();
+    }
+
+    fn check_phase(&mut self, world: &mut World<Host>) -> Result<(), String> {
+        for (&peer, request) in &mut self.unwritten {
+            request.get_or_insert_with(|| {
+                world.request(peer, HTTP, HttpRequest::new("PUT", "/v1/kv/phase").by_owner())
+            });
+        }
+        if let Some(peer) = self.unwritten.keys().next() {
+            return Err(format!("{} cannot write", name_of(*peer)));
+        }
+        // The next phase is drawn from the leader's seats, and a voter that was wiped must have its data
+        // back.
+        let is_settled = |peer: Peer, seats: &[Seat]| {
+            let Some(host) = world.agent(peer) else { return true };
+            let is_seated = seats.iter().any(|seat| seat.votes && seat.name == name_of(peer));
+            let is_ready = host.status().is_some_and(|status| status.is_ready);
+            !is_seated || is_ready && host.log_status().is_some_and(|status| !status.changing)
+        };
+        let is_stable = self.change.is_none()
+            && leader(world).is_some_and(|leader| world.peers().all(|peer| is_settled(peer, &leader.seats)));
+        if is_stable { Ok(()) } else { Err("the voters are still changing".to_owned()) }
     }
 
     fn pace(&self) -> Delay {

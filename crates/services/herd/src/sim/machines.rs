@@ -78,6 +78,14 @@ impl<A: HasHerd + 'static> People<A> {
         }
     }
 
+    /// Brings all users online, and stops the copy.
+    pub(super) fn end_machine_events(&mut self, world: &mut World<A>) {
+        for peer in world.peers() {
+            self.handle_machine(world, peer, MachineEvent::Online);
+        }
+        self.handle_machine(world, Peer(0), MachineEvent::StopCopy);
+    }
+
     /// Restarts a node, with the folder `other` in place of its own if one is given.
     fn restart(&mut self, world: &mut World<A>, peer: Peer, other: Option<Vec<u8>>) {
         world.crash(peer);

@@ -10,6 +10,7 @@ use ovid_sim::tiers;
 use super::*;
 use crate::groups::node::NodeEvent;
 use crate::sim::journal::Secret;
+use crate::sim::machines::MachineEvent;
 
 #[test]
 fn correct_nodes_pass_all_checkers_under_all_faults() {

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::{HttpRequest, HttpResponse};
+use ovid_log::replicated::LeaderContact;
 use ovid_service::consul_kv::{self, Condition, Entry, KvRequest, Operation, Shape, error};
 
 use crate::protocol::{Action, Change, Item, Reply, Request, Verdict};
@@ -32,6 +33,8 @@ enum Task {
 struct Read {
     shape: Shape,
     is_stale: bool,
+    /// The worst contact of the replicas that have been read.
+    contact: LeaderContact,
     /// The index that the result has to exceed before `wait_until`.
     index: u64,
     wait_until: Time,
@@ -81,6 +84,7 @@ impl Job {
                 let read = Read {
                     shape,
                     is_stale: options.is_stale,
+                    contact: LeaderContact::CURRENT,
                     index: options.index,
                     wait_until: now + options.wait,
                     indexes: Vec::new(),
@@ -135,6 +139,10 @@ impl Job {
         let has_grown = self.is_prefix && shards > self.shards;
         self.shards = if has_grown { shards } else { self.shards };
         match (reply, &mut self.task) {
+            (Reply::FoundStale { index, items, next, age_ms, has_leader }, Task::Read(read)) => {
+                read.contact = read.contact.worst(LeaderContact { age_ms, has_leader });
+                return self.on_reply(now, shard, Reply::Found { index, items, next }, shards);
+            }
             (Reply::Found { index, items, next }, Task::Read(read)) => {
                 if read.indexes.len() == shard as usize {
                     read.indexes.push(index);
@@ -152,6 +160,7 @@ impl Job {
             (Reply::Watched { has_changed }, Task::Read(read)) => {
                 if has_changed || has_grown || now >= read.wait_until {
                     read.indexes.clear();
+                    read.contact = LeaderContact::CURRENT;
                     return Next::Restart;
                 }
                 return Next::Call(vec![read.watch(now, shard)]);
@@ -253,7 +262,7 @@ impl Read {
     }
 
     fn with_index(&self, response: HttpResponse) -> HttpResponse {
-        consul_kv::with_index(response, self.indexes.iter().sum(), !self.is_stale)
+        consul_kv::with_index(response, self.indexes.iter().sum(), self.contact)
     }
 }
 

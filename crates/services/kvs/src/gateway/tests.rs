@@ -1,5 +1,6 @@
 //! Tests the client port on simulated boxes.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -313,4 +314,26 @@ fn a_port_that_cannot_be_opened_is_reported_and_tried_again() {
     assert!(gateway.counters().contains(&("port_failing", 1)));
     gateway.observe(gateway.deadline().expect("another attempt"), &Input::Timeout, &mut out);
     assert!(matches!(out.drain().next(), Some(Output::Outside(NetworkRequest::Serve { .. }))));
+}
+
+#[test]
+fn a_stale_read_reports_the_last_contact_with_a_leader() {
+    for entries in [service(2), group(port())] {
+        let mut grid = Grid::start(&entries);
+        assert_eq!(grid.text("PUT a", "1"), "200 true");
+        let contact = |grid: &mut Grid, line| {
+            let response = grid.ask(line, b"");
+            let age_ms: u64 =
+                response.header("x-consul-lastcontact").expect("an age").parse().expect("a number");
+            (age_ms, response.header("x-consul-knownleader") == Some("true"))
+        };
+        grid.world.run_for(5 * SECOND);
+        assert_eq!(contact(&mut grid, "GET a"), (0, true));
+        assert_matches!(contact(&mut grid, "GET a?stale"), (0..200, true));
+        (0..2).for_each(|id| grid.world.kill(id));
+        grid.world.run_for(10 * SECOND);
+        for line in ["GET a?stale", "GET ?keys&stale"] {
+            assert_matches!(contact(&mut grid, line), (10_000..16_000, false), "{line}");
+        }
+    }
 }

@@ -146,6 +146,9 @@ impl<M: ServiceMessage> Checker<Node<M>> for Answered {
                     answer.from, answer.line
                 ));
             };
+            if users.probing.remove(&answer.from) && RegisterOutput::of_answer(&answer.line).is_some() {
+                users.unused.entry(answer.from).and_modify(|keys| *keys -= 1);
+            }
             if last && RegisterOutput::of_answer(&answer.line).is_none() {
                 return Err(format!(
                     "after all faults have ended, {line:?} is answered by {:?}",

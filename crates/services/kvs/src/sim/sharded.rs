@@ -19,7 +19,8 @@ use ovid_log::raft::{Message, Raft};
 use ovid_log::replicated::{Goal, Identity, LOG_ROUTE, Replicated, ReplicatedMessage};
 use ovid_log::shard::{BatchSize, Divisible, Shard, ShardMessage, division};
 use ovid_sim::{
-    Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
+    Carrier, Checker, Delay, Fault, Outcome, Plan, Quorum, Scenario, Service, Settings, Severity, World,
+    run_service,
 };
 use ovid_trace::Event;
 
@@ -50,6 +51,10 @@ impl Scenario for ShardedKvsScenario {
 
     fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
         carrier.faults().into_iter().chain([Fault::Damage, Fault::DiskError]).collect()
+    }
+
+    fn supports_restarts(&self) -> bool {
+        true
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
@@ -230,6 +235,25 @@ impl<A: Divisible<Msg: ServiceMessage> + 'static> Service for Sharded<A> {
             Box::new(Answered::new(Rc::clone(&self.users))),
             Box::new(Moved),
         ]
+    }
+
+    /// Each client knows only one front, so all fronts are needed.
+    fn quorums(&self, _: &World<Node<Msg<A>>>) -> Vec<Quorum> {
+        let shards = (0..SHARDS).map(|shard| Quorum::majority(shard_of(Peer(shard * REPLICAS))));
+        shards.chain([Quorum::any(FRONTS as usize, (FIRST_FRONT..FIRST_CLIENT).map(Peer))]).collect()
+    }
+
+    /// Adds a shard in every third phase, so that keys also move between bare majorities.
+    fn begin_phase(&mut self, world: &mut World<Node<Msg<A>>>, phase: u64) {
+        let most = self.shards.values().copied().max().unwrap_or_default() + u32::from(phase % 3 == 2);
+        for (front, shards) in self.shards.clone() {
+            self.grow(world, front, most - shards);
+        }
+        self.users.borrow_mut().begin_phase(self.clients());
+    }
+
+    fn check_phase(&mut self, world: &mut World<Node<Msg<A>>>) -> Result<(), String> {
+        self.users.borrow_mut().check_phase(world).and_then(|()| Moved.settled(world))
     }
 
     fn pace(&self) -> Delay {

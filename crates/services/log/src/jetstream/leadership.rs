@@ -24,6 +24,8 @@ pub(super) struct Leadership {
     /// leadership of the next term.
     claim: Option<(Term, Time)>,
     change: Option<PendingChange>,
+    /// When this member last sent or received the leader's heartbeat.
+    pub(super) contact_at: Option<Time>,
 }
 
 /// A change that completes when `leader` is elected or, if `leader` is `None`, when this member is ready.
@@ -44,6 +46,7 @@ impl JetStream {
         if self.leads() {
             let heartbeat = (self.state.log, term, self.state.position).encoded();
             self.connection.publish(&self.settings.heartbeat_subject(), &heartbeat);
+            self.leadership.contact_at = Some(self.now);
         }
         if self.leads() || !self.is_ready() {
             self.leadership.claim = None;
@@ -63,7 +66,7 @@ impl JetStream {
             && log == self.state.log
             && term >= self.state.term
         {
-            self.leadership.claim = None;
+            (self.leadership.claim, self.leadership.contact_at) = (None, Some(self.now));
             self.reading.last_known = self.reading.last_known.max(position);
         }
     }

@@ -18,6 +18,7 @@ impl Raft {
             return false;
         }
         self.follower.last_contact = Some(self.now);
+        self.pending_reads.contact_at = Some(self.now);
         if self.follower.leader != Some(from) {
             self.election.ballot = None;
             self.follower.leader = Some(from);

@@ -21,6 +21,8 @@ pub(super) struct PendingReads {
     /// Barriers keyed by their read index. They complete when that index is applied.
     ready: BTreeMap<Index, Vec<u64>>,
     ids: u64,
+    /// The last contact with the leader of any term, or with a quorum. It gives the age of a stale read.
+    pub(super) contact_at: Option<Time>,
 }
 
 /// A read index request that waits for a round of heartbeats.
@@ -147,6 +149,9 @@ impl Raft {
         let Some(leadership) = &mut self.leadership else { return };
         while leadership.rounds.front().is_some_and(|(round, _)| *round < confirmed) {
             leadership.rounds.pop_front();
+        }
+        if let Some((_, began)) = leadership.rounds.front().filter(|(round, _)| *round == confirmed) {
+            self.pending_reads.contact_at = Some(*began);
         }
         let due = leadership.unconfirmed_reads.partition_point(|reading| reading.round <= confirmed);
         for reading in leadership.unconfirmed_reads.drain(..due).collect::<Vec<_>>() {

@@ -123,6 +123,12 @@ pub trait ReplicatedLog {
         None
     }
 
+    /// When this member last heard from a leader or, as the leader, from a quorum.
+    #[doc(hidden)]
+    fn leader_contact_at(&self) -> Option<Time> {
+        None
+    }
+
     /// Returns the log ID, if the log has one.
     fn number(&self) -> Option<u64> {
         None

@@ -8,8 +8,8 @@ use ovid_agent::{Agent, Dest, Index, Input, Outbox, Output, Port, RangeRows, Ran
 
 use super::row_buffer::RowBuffer;
 use super::{
-    Audits, HostEvent, HostRequest, LOG_ROUTE, LogInput, LogOutbox, LogOutput, LogRequest, Phase, Replicated,
-    ReplicatedLog, ReplicatedMessage, commands, level,
+    Audits, HostEvent, HostRequest, LOG_ROUTE, LeaderContact, LogInput, LogOutbox, LogOutput, LogRequest,
+    Phase, Replicated, ReplicatedLog, ReplicatedMessage, commands, level,
 };
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
@@ -279,6 +279,13 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             }
             match self.log_requests.pop_front() {
                 Some(LogRequest::Propose(record)) => self.pass_to_log(now, LogInput::Propose { record }, out),
+                Some(LogRequest::Barrier(LeaderContact::BARRIER)) => {
+                    self.pass_to_service(
+                        now,
+                        Input::Barrier { token: self.leader_contact(now).token() },
+                        out,
+                    );
+                }
                 Some(LogRequest::Barrier(token)) => self.pass_to_log(now, LogInput::Barrier { token }, out),
                 Some(LogRequest::Scan(scan)) => self.pass_to_log(now, LogInput::Scan(scan), out),
                 Some(LogRequest::Refuse(record, why)) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::{Peer, Session};
-use ovid_sim::{Checker, Delay, Plan, Service, Settings, Severity, World};
+use ovid_sim::{Checker, Delay, Plan, Quorum, Service, Settings, Severity, World};
 
 use super::checkers::{Alive, Connected, Degrees, LayerContract, Links, Order, Reach, Views};
 use super::flaw::Flaw;
@@ -27,6 +27,9 @@ pub(super) struct Overlay {
     /// The random number generator that chooses the time between joins, the periodic senders, and the
     /// contacts for the final rejoin.
     rng: Rng,
+    /// The number of servers that all others have as contacts. It is 1 until the phases of the fault
+    /// `restarts`, in which the first server may be down.
+    seeds: usize,
 }
 
 impl Overlay {
@@ -36,7 +39,7 @@ impl Overlay {
         rng.shuffle(&mut speakers);
         speakers.truncate(SPEAKERS);
         let (incarnations, left) = (SortedMap::new(), SortedSet::new());
-        Self { servers: plan.servers, optimise_period, flaw, incarnations, left, speakers, rng }
+        Self { servers: plan.servers, optimise_period, flaw, incarnations, left, speakers, rng, seeds: 1 }
     }
 
     fn make_member(&mut self, me: Peer, seed: u64, contacts: Vec<Peer>) -> Member {
@@ -48,13 +51,21 @@ impl Overlay {
         Member::new(me, *incarnation, seed, options, contacts, self.flaw)
     }
 
-    /// Returns the contacts through which `me` joins: a random other server, plus one that all servers share.
-    /// Without a shared contact, two groups could form that never learn of each other.
+    /// Returns the contacts through which `me` joins: a random other server, plus those that all servers
+    /// share. Without a shared contact, two groups could form that never learn of each other.
     fn contacts(&self, me: Peer, rng: &mut Rng) -> Vec<Peer> {
         let same_parity_only = self.flaw == Some(Flaw::SameParityOnly);
         let fits = |peer: &Peer| *peer != me && (!same_parity_only || peer.0 % 2 == me.0 % 2);
         let others: Vec<Peer> = (0..self.servers).map(Peer).filter(fits).collect();
-        rng.pick(&others).into_iter().chain(others.first()).copied().collect()
+        rng.pick(&others).into_iter().chain(others.iter().take(self.seeds)).copied().collect()
+    }
+
+    /// Tells all servers that have left to join again.
+    fn rejoin(&mut self, world: &mut World<Member>) {
+        for peer in std::mem::take(&mut self.left) {
+            let mut rng = self.rng.fork();
+            self.join(world, peer, &mut rng);
+        }
     }
 
     /// Tells a server that has left to join again.
@@ -119,13 +130,30 @@ impl Service for Overlay {
 
     /// Makes the servers that have left join again, and starts the periodic broadcasts.
     fn last_act(&mut self, world: &mut World<Member>) {
-        for peer in std::mem::take(&mut self.left) {
-            let mut rng = self.rng.fork();
-            self.join(world, peer, &mut rng);
-        }
+        self.rejoin(world);
         for &speaker in &self.speakers {
             world.command(speaker, USER, "speak");
         }
+    }
+
+    /// Servers store nothing, so they can only meet through a shared contact.
+    fn quorums(&self, world: &World<Member>) -> Vec<Quorum> {
+        vec![Quorum::any(1, world.peers().take(SEEDS)), Quorum::majority(world.peers().skip(SEEDS))]
+    }
+
+    fn begin_phase(&mut self, world: &mut World<Member>, phase: u64) {
+        self.seeds = SEEDS;
+        self.rejoin(world);
+        // Servers that keep running need the further contacts too.
+        for peer in world.peers().filter(|_| phase == 0) {
+            let mut rng = self.rng.fork();
+            self.join(world, peer, &mut rng);
+        }
+    }
+
+    /// A server's list of live servers is right only if the broadcasts of all others reach it.
+    fn check_phase(&mut self, world: &mut World<Member>) -> Result<(), String> {
+        Connected.settled(world).and_then(|()| Alive.settled(world))
     }
 
     fn pace(&self) -> Delay {
@@ -163,6 +191,8 @@ const LEAVES: Probability = Probability::percent(3);
 pub(super) const DISTANCE: Delay = Delay::uniform_ms(0, 40);
 /// The number of servers that send periodic broadcasts.
 const SPEAKERS: usize = 5;
+/// The number of shared contacts in the phases of the fault `restarts`.
+const SEEDS: usize = 3;
 const USER: Session = Session(0);
 /// An arbitrary constant that is mixed into the seed of `Overlay::rng`, so that it differs from the world's
 /// seed.

@@ -14,7 +14,7 @@ use ovid_log::raft::{Options, Raft};
 use ovid_log::replicated::{Goal, Identity, Replicated};
 use ovid_log::shard::{BatchSize, Shard};
 use ovid_server::config::{AgentId, Entry, LogChoice};
-use ovid_sim::{Checker, Delay, HttpReply, Plan, Service, Settings, Severity, World};
+use ovid_sim::{Checker, Delay, HttpReply, Plan, Quorum, Service, Settings, Severity, World};
 use serde_json::json;
 
 use super::clients::PORT;
@@ -266,6 +266,29 @@ impl<S: StateMachine> Service for Cluster<S> {
         // leaders' ticks.
         observer.end_ms = self.calendars[0].unix_ms(world.now()) + 2000;
         observer.clients.probe(world, &mut self.retries);
+    }
+
+    fn quorums(&self, _: &World<Node>) -> Vec<Quorum> {
+        let mut shards: BTreeMap<u32, Vec<Peer>> = BTreeMap::new();
+        let mut standbys = Vec::new();
+        for (&peer, (name, shard, _)) in &self.observer.borrow().replicas {
+            let is_voter = self.entry(peer).goal().is_none_or(|goal| goal.voters.contains(name));
+            if is_voter { shards.entry(*shard).or_default() } else { &mut standbys }.push(peer);
+        }
+        let others = [Quorum::any(1, self.fronts.keys().copied()), Quorum::any(0, standbys)];
+        shards.into_values().map(Quorum::majority).chain(others).collect()
+    }
+
+    fn begin_phase(&mut self, world: &mut World<Node>, _: u64) {
+        // A front cannot reach the keys that have moved to shards which its configuration lacks.
+        for front in self.fronts.clone().into_keys() {
+            self.grow(world, front);
+        }
+        self.observer.borrow_mut().clients.probe(world, &mut self.retries);
+    }
+
+    fn check_phase(&mut self, _: &mut World<Node>) -> Result<(), String> {
+        self.observer.borrow().clients.unanswered().map_or(Ok(()), Err)
     }
 
     fn pace(&self) -> Delay {

@@ -134,6 +134,16 @@ fn a_service_without_keys_survives_faults() {
 }
 
 #[test]
+fn a_service_answers_in_every_phase_of_restarts() {
+    let simulation = bank::<true, CORRECT>(THREE);
+    for seed in 1..=runs(8) {
+        let mut plan = Plan { seed, steps: tiers::size(50, 200), ..simulation.default_plan() };
+        plan.faults.insert(Fault::Restarts);
+        assert_eq!(simulation.run(&plan, None).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_service_with_a_nan_survives_faults_and_resharding() {
     bank::<true, NOT_A_NUMBER>(THREE).test(runs(2));
 }

@@ -69,8 +69,8 @@ pub struct SimArgs {
     /// The seed for all random choices; with --runs, the first seed.
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
     pub seed: u64,
-    /// The faults to inject: names separated by commas, `none` or `all` [default: all that the scenario
-    /// tolerates].
+    /// The faults to inject: names separated by commas, `none` or `all`, which leaves out `restarts`
+    /// [default: all that the scenario tolerates].
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
     /// The number of steps (commands and faults) per run; afterwards all faults are healed and the service

@@ -19,6 +19,7 @@ use crate::daemon::model::{Problem, ProblemKind};
 #[derive(Debug)]
 pub(super) struct Contacts {
     contacts: Vec<Contact>,
+    next_number: u32,
     /// Whether to also send `Hello` by multicast.
     multicast: bool,
     next_at: Time,
@@ -29,9 +30,11 @@ pub(super) struct Contacts {
 #[derive(Debug)]
 struct Contact {
     address: SocketAddr,
+    /// The number in each `Hello` to this contact.
+    number: u32,
     /// The member that responded at this address.
     member: Option<MemberId>,
-    /// Whether the address is only known from before a restart, and was not given by the operator.
+    /// Whether the address is only a stored one, and was not given by the operator.
     is_remembered: bool,
     /// The number of `Hello` messages sent to this contact since the last successful join through it.
     attempts: u32,
@@ -73,14 +76,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// The number of attempts after which a failure to join is reported. They take about six seconds.
 const REPORT_AT_ATTEMPT: u32 = 4;
 /// The number in a `Hello` that is not addressed to a seed. Each `Hello` carries a number that the reply
-/// echoes, normally the index of the seed.
+/// echoes, normally that of the seed.
 pub(super) const NOT_A_SEED: u32 = u32::MAX;
 /// The number that marks a multicast `Hello`.
 pub(super) const MULTICAST: u32 = u32::MAX - 1;
 
 impl Contacts {
     pub(super) fn new(now: Time, addresses: &[SocketAddr], multicast: bool) -> Self {
-        let mut contacts = Self { contacts: Vec::new(), multicast, next_at: now, backoff: BACKOFF_MIN };
+        let mut contacts =
+            Self { contacts: Vec::new(), next_number: 0, multicast, next_at: now, backoff: BACKOFF_MIN };
         for address in addresses {
             contacts.add(now, *address);
         }
@@ -99,13 +103,20 @@ impl Contacts {
         if self.at(address).is_none() {
             self.contacts.push(Contact {
                 address,
+                number: self.next_number,
                 member: None,
                 is_remembered: true,
                 attempts: 0,
                 awaits_welcome: false,
                 finding: Finding::Silent,
             });
+            self.next_number = (self.next_number + 1) % MULTICAST;
         }
+    }
+
+    /// Stops greeting the remembered contacts other than `addresses`.
+    pub(super) fn forget_all_but(&mut self, addresses: &[SocketAddr]) {
+        self.contacts.retain(|contact| !contact.is_remembered || addresses.contains(&contact.address));
     }
 
     fn at(&mut self, address: SocketAddr) -> Option<&mut Contact> {
@@ -113,7 +124,7 @@ impl Contacts {
     }
 
     fn numbered(&mut self, number: u32) -> Option<&mut Contact> {
-        self.contacts.get_mut(usize::try_from(number).ok()?)
+        self.contacts.iter_mut().find(|contact| contact.number == number)
     }
 
     /// The members that have responded.
@@ -221,7 +232,7 @@ impl Contacts {
             return Vec::new();
         }
         let mut greetings = Vec::new();
-        for (number, contact) in (0..).zip(&mut self.contacts) {
+        for contact in &mut self.contacts {
             if contact.member.is_some_and(|member| joined.contains(&member)) {
                 (contact.attempts, contact.finding) = (0, Finding::Silent);
                 continue;
@@ -233,7 +244,7 @@ impl Contacts {
                 hosts::name_of(contact.address.ip()).is_some() || contact.attempts.is_multiple_of(2);
             contact.awaits_welcome |= by_stream;
             let way = if by_stream { Way::Stream } else { Way::Datagram };
-            greetings.push(Greeting { to: Some(contact.address), way, number });
+            greetings.push(Greeting { to: Some(contact.address), way, number: contact.number });
         }
         if self.multicast && is_alone {
             greetings.push(Greeting { to: None, way: Way::Datagram, number: MULTICAST });

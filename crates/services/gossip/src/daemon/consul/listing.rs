@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::{HttpRequest, HttpResponse};
+use ovid_log::replicated::LeaderContact;
 use ovid_service::Slice;
 
 use super::catalog::{list, names_and_tags, select};
@@ -42,6 +43,7 @@ impl Listing {
     /// If the request is for a long list, returns a listing and the response that will carry its result.
     pub(in crate::daemon) fn start(
         directory: &Directory,
+        contact: LeaderContact,
         request: &HttpRequest,
     ) -> Option<(Self, HttpResponse)> {
         let segments = request.segments();
@@ -55,7 +57,7 @@ impl Listing {
             items: items.into_iter(),
             json: vec![b'['],
         };
-        Some((listing, with_headers(HttpResponse::json(&()), directory, request, path)))
+        Some((listing, with_headers(HttpResponse::json(&()), directory, contact, request, path)))
     }
 
     /// Does one slice, and returns the body after the last one.
@@ -155,7 +157,7 @@ mod tests {
         }
         let request = HttpRequest::new("GET", "/v1/health/service/many");
         let whole = read(&directory, Local::default(), &request);
-        let (mut listing, response) = Listing::start(&directory, &request).unwrap();
+        let (mut listing, response) = Listing::start(&directory, LeaderContact::CURRENT, &request).unwrap();
         assert!((0..2).all(|_| listing.advance() == Ok(None)));
         directory.set_service("a", "999", None);
         let body = (0..100).find_map(|_| listing.advance().unwrap()).unwrap();

@@ -77,7 +77,6 @@ pub(super) enum Continuation {
 
 /// A command has to fit into one record of the log.
 const COMMAND_BYTES_MAX: usize = 1_000_000;
-const LAST_CONTACT: &str = "x-consul-lastcontact";
 
 /// Whether a request is for this module.
 pub(in crate::daemon) fn is_route(path: &[&str]) -> bool {
@@ -304,11 +303,7 @@ impl Quorum {
             ),
             _ => HttpResponse::new("application/json", body).with_status(status),
         };
-        let mut response = with_index(response, index, self.has_leader());
-        // Clients use this header to limit the age of a stale read.
-        let Some(since) = self.leaderless_since else { return response };
-        response.headers.retain(|(name, _)| name != LAST_CONTACT);
-        response.with_header(LAST_CONTACT, now.since(since).as_millis().to_string())
+        with_index(response, index, self.store_contact(now))
     }
 }
 

@@ -48,6 +48,7 @@ impl Quorum {
         let mut status = self.group.own_status()?.clone();
         status.problems.extend_from_slice(&self.process.problems);
         status.warnings.clone_from(&self.process.warnings);
+        status.addresses.clone_from(&self.seat_addresses);
         Some(status)
     }
 

@@ -6,6 +6,8 @@ use ovid_agent::health::Problem;
 use ovid_agent::{Port, Wire, WireError};
 use serde::{Deserialize, Serialize};
 
+use crate::daemon::known_members::Candidates;
+
 /// A message on a link. A receiver ignores tags that it does not know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet {
@@ -117,6 +119,10 @@ pub(crate) struct Status {
     pub(crate) failure_tolerance: u32,
     pub(crate) is_disk_full: bool,
     pub(crate) disk_free_bytes: Option<u64>,
+    /// The addresses of the other members of the Raft group, as the candidate's daemon has stored them.
+    pub(crate) addresses: Candidates,
+    /// The time since the last contact with a leader, if a heartbeat is overdue.
+    pub(crate) silence_ms: Option<u64>,
 }
 
 impl Status {

@@ -305,7 +305,11 @@ impl Voter {
         if self.commits.len() > CHECKS_KEPT {
             self.commits.pop_front();
         }
-        let status = self.status();
+        let age_ms = self.member.as_ref().map(|member| member.leader_contact(now).age_ms);
+        let silence_ms = age_ms.filter(|ms| Duration::from_millis(*ms) > 2 * HEARTBEAT_INTERVAL);
+        // The daemon counts on from the reported silence, so its growth is no news.
+        self.reported.0.silence_ms = self.reported.0.silence_ms.map(|before| silence_ms.unwrap_or(before));
+        let status = Status { silence_ms, ..self.status() };
         if status != self.reported.0 || now.since(self.reported.1) >= REPORT_INTERVAL {
             out.send(DAEMON, Local::Packet { link: 0, packet: Packet::Status(json_of(&status).into()) });
             self.reported = (status, now);
@@ -360,10 +364,10 @@ impl Voter {
             is_excluded: member.log().is_excluded(),
             loss: member.log().loss().map(str::to_owned),
             problems,
-            warnings: Vec::new(),
             failure_tolerance,
             is_disk_full,
             disk_free_bytes,
+            ..Status::default()
         }
     }
 }

@@ -274,3 +274,47 @@ fn an_alias_follows_a_service_of_another_member() {
     network.0.crash(Peer(1));
     assert_eq!(status(&mut network), "critical");
 }
+
+#[test]
+fn a_member_stays_known_through_a_long_absence_and_is_forgotten_once_it_is_removed() {
+    let mut network = Network::joined(7, 3);
+    let known =
+        |network: &Network| network.0.agent(Peer(0)).expect("it runs").daemon.known_members("default").len();
+    network.0.crash(Peer(2));
+    network.0.partition(&[Peer(0)], &[Peer(1)]);
+    network.wait_ms(10_000);
+    // Paused daemons have no timers, so days pass quickly.
+    network.0.pause(Peer(0));
+    network.0.crash(Peer(1));
+    network.wait_ms(5 * 24 * 3_600_000);
+    network.0.resume(Peer(0));
+    network.wait_ms(2000);
+    assert_eq!((network.count(0, "/api/members"), known(&network)), (1, 2));
+    // This member has lost its folder, so it can only be found.
+    network.0.log_mut(Peer(2)).clear();
+    network.restart(2, &attrs(2, &[]));
+    network.wait_ms(20_000);
+    assert_eq!(network.count(0, "/v1/status/peers"), 2);
+    network.0.stop(Peer(2));
+    network.wait_ms(2000);
+    assert_eq!(known(&network), 2, "most daemons leave whenever they stop");
+    network.ask(0, "PUT", "/v1/agent/force-leave/m2?prune");
+    network.wait_ms(80_000);
+    assert_eq!(known(&network), 1);
+}
+
+#[test]
+fn the_catalog_of_an_isolated_member_reports_its_age() {
+    let mut network = Network::joined(8, 2);
+    let contact = |network: &mut Network| {
+        let response = network.ask(0, "GET", "/v1/catalog/nodes?stale");
+        let age_ms: u64 = response.header("x-consul-lastcontact").expect("an age").parse().expect("a number");
+        (age_ms / 2000, response.header("x-consul-knownleader") == Some("true"))
+    };
+    assert_eq!(contact(&mut network), (0, true));
+    network.0.crash(Peer(1));
+    network.wait_ms(10_000);
+    assert_eq!(contact(&mut network), (5, false));
+    network.ask(0, "PUT", "/v1/agent/force-leave/m1");
+    assert_eq!(contact(&mut network), (0, true), "nobody else is left to hear from");
+}

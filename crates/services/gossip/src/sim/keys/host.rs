@@ -71,6 +71,14 @@ impl Host {
         self.candidate().is_some_and(|candidate| candidate.voter.is_applying())
     }
 
+    #[cfg(test)]
+    pub(super) fn forget_absent_members(&mut self) {
+        match self {
+            Self::Plain(daemon) => daemon.forgets_absent_members = true,
+            Self::Candidate(candidate) => candidate.daemon.forgets_absent_members = true,
+        }
+    }
+
     pub(super) fn status(&self) -> Option<Status> {
         Some(self.candidate()?.voter.status())
     }

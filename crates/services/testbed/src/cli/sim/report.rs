@@ -40,6 +40,9 @@ pub(super) fn list(scenarios: &[Box<dyn Scenario>], json: bool, out: &mut impl W
         for &carrier in scenario.carriers() {
             writeln!(out, "    faults on {}: {}", carrier.name(), Fault::names(&scenario.faults(carrier)))?;
         }
+        if scenario.supports_restarts() {
+            writeln!(out, "    only if named: {}", Fault::Restarts.name())?;
+        }
     }
     Ok(())
 }

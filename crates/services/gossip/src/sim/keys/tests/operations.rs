@@ -1,6 +1,7 @@
 //! What happens to a cluster in ordinary operation, and what its operator is told.
 
 mod bulk;
+mod restarts;
 
 use serde_json::Value;
 

@@ -103,6 +103,7 @@ pub struct Setup<'a> {
     routes_asked: BTreeSet<String>,
     any_route: bool,
     guards: Vec<(PortId, Guard)>,
+    has_anonymous_tls: bool,
 }
 
 impl fmt::Debug for Setup<'_> {
@@ -131,6 +132,7 @@ impl<'a> Setup<'a> {
             routes_asked: BTreeSet::new(),
             any_route: false,
             guards: Vec::new(),
+            has_anonymous_tls: false,
         }
     }
 
@@ -174,6 +176,19 @@ impl<'a> Setup<'a> {
     #[doc(hidden)]
     pub fn guards(&self) -> &[(PortId, Guard)] {
         &self.guards
+    }
+
+    /// Asks the host to encrypt the agent's TLS connections without authenticating its peers, because they have
+    /// no certificate authority in common.
+    #[doc(hidden)]
+    pub fn use_anonymous_tls(&mut self) {
+        self.has_anonymous_tls = true;
+    }
+
+    /// Returns whether the agent has called [`Setup::use_anonymous_tls`].
+    #[doc(hidden)]
+    pub fn has_anonymous_tls(&self) -> bool {
+        self.has_anonymous_tls
     }
 
     /// Returns the agent's ID.

@@ -124,6 +124,7 @@ impl Configure for Herd {
             log_keeps_rows: setup.log_keeps_rows(),
         };
         setup.guard_port(HTTP, Guard::MarkOwner);
+        setup.use_anonymous_tls();
         let mut node = Node::new(settings, setup_of_node);
         node.has_own_nick = has_own_nick;
         node.lan_interface = setup.attr_or("lan_interface", 0)?;

@@ -119,6 +119,8 @@ pub(super) struct BoxRole {
     lab: Option<LabMasters>,
     /// The ports that each agent wants guarded.
     guards: SortedMap<String, Vec<(PortId, Guard)>>,
+    /// Whether each agent has asked for TLS that authenticates no peer.
+    anonymous_tls: SortedMap<String, bool>,
     logs: Logs,
     /// The logs that are backed up, each with its progress if this box uploads it.
     backups: SortedMap<Peer, (BackedUp, Option<BackupStatus>)>,
@@ -178,6 +180,7 @@ impl BoxSetup {
             attached: SortedMap::new(),
             lab: None,
             guards: SortedMap::new(),
+            anonymous_tls: SortedMap::new(),
             logs: Logs::default(),
             backups: SortedMap::new(),
             status_port: StatusPort::default(),

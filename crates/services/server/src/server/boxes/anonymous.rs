@@ -6,24 +6,20 @@ use ovid_agent::Peer;
 use super::BoxRole;
 use crate::server::{AnyCore, ConnId, ListenerId, Server};
 
-/// The type of the agents whose peers have no certificate authority in common.
-const PEER_TO_PEER_TYPE: &str = "herd";
-
 impl Server {
     pub(crate) fn is_anonymous_port(&self, listener: ListenerId) -> bool {
         let AnyCore::Box(core) = &self.core else { return false };
-        core.connections.ports.first_at(listener).is_some_and(|(agent, _)| core.role.is_peer_to_peer(agent))
+        core.connections.ports.first_at(listener).is_some_and(|(agent, _)| core.role.is_anonymous(agent))
     }
 
     pub(crate) fn is_anonymous_dial(&self, conn: ConnId) -> bool {
         let AnyCore::Box(core) = &self.core else { return false };
-        core.connections.get(conn).is_some_and(|connection| core.role.is_peer_to_peer(connection.agent))
+        core.connections.get(conn).is_some_and(|connection| core.role.is_anonymous(connection.agent))
     }
 }
 
 impl BoxRole {
-    fn is_peer_to_peer(&self, agent: Peer) -> bool {
-        let (name, mut agents) = (self.directory.name(agent), self.configuration.agents.iter());
-        agents.any(|(id, entry)| entry.kind == PEER_TO_PEER_TYPE && id.as_str() == name)
+    fn is_anonymous(&self, agent: Peer) -> bool {
+        self.anonymous_tls.get(self.directory.name(agent)) == Some(&true)
     }
 }

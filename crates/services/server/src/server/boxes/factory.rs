@@ -59,6 +59,7 @@ impl BoxRole {
             setup.guard_port(Place(0).port(), Guard::OwnerOnly { refusal });
         }
         self.guards.insert(id.to_string(), setup.guards().to_vec());
+        self.anonymous_tls.insert(id.to_string(), setup.has_anonymous_tls());
         let agent = match overlay {
             Some(OverlayChoice { settings, routes }) => {
                 let (agent, calendar) = (AnyAgent::new(agent), self.calendar.clone());

@@ -95,11 +95,7 @@ impl Configure for Herd {
                 .map_err(|error| Mistake::in_attr("join", format!("{contact}: {error}")))?;
             join.push(contact);
         }
-        let follow: Vec<String> = setup.attr_or("follow", Vec::new())?;
-        for group in &follow {
-            let is_name = group.parse::<super::group::GroupRef>();
-            is_name.map_err(|error| Mistake::in_attr("follow", format!("{}: {error}", shown(group))))?;
-        }
+        let follow = groups_to_follow(setup)?;
         let settings = NodeSettings {
             at: setup.attr_or("at", SocketAddr::from(([127, 0, 0, 1], PORT_DEFAULT)))?,
             advertise: setup.attr("advertise")?,
@@ -148,6 +144,15 @@ impl Configure for Herd {
             health: Report::default(),
         })
     }
+}
+
+fn groups_to_follow(setup: &mut Setup<'_>) -> Result<Vec<String>, Mistake> {
+    let follow: Vec<String> = setup.attr_or("follow", Vec::new())?;
+    for group in &follow {
+        let is_name = group.parse::<super::group::GroupRef>();
+        is_name.map_err(|error| Mistake::in_attr("follow", format!("{}: {error}", shown(group))))?;
+    }
+    Ok(follow)
 }
 
 /// A group to follow, as it may appear in a log. An invitation contains the group's secret.

@@ -178,8 +178,8 @@ impl<'a> Setup<'a> {
         &self.guards
     }
 
-    /// Asks the host to encrypt the agent's TLS connections without authenticating its peers, because they have
-    /// no certificate authority in common.
+    /// Asks the host to encrypt the agent's TLS connections without authenticating its peers, because they
+    /// have no certificate authority in common.
     #[doc(hidden)]
     pub fn use_anonymous_tls(&mut self) {
         self.has_anonymous_tls = true;

@@ -105,8 +105,8 @@ pub(super) fn serve_also(
     }
 }
 
-/// Fails if traffic would leave this machine unencrypted without `--plain`. The box would refuse that too, but
-/// in the terms of a grid's configuration.
+/// Fails if traffic would leave this machine unencrypted without `--plain`. The box would refuse that too,
+/// but in the terms of a grid's configuration.
 fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<()> {
     let file = file.display();
     if plain {

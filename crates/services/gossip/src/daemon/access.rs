@@ -2,15 +2,15 @@
 //!
 //! 1. Consul's `http_config`: the blocked endpoints, and the networks that may write.
 //! 2. For an administrative route, the daemon's owner or a credential.
-//! 3. For any other route, the owner, a token, a policy or `admit_all`. Everyone else is a *stranger*, and gets
-//!    only [the routes of discovery](routes::is_discovery).
+//! 3. For any other route, the owner, a token, a policy or `admit_all`. Everyone else is a *stranger*, and
+//!    gets only [the routes of discovery](routes::is_discovery).
 //! 4. The [ACLs](super::acl). [`routes`] has the right that each route needs. Lists are filtered instead, by
 //!    [`Directory::seen_with`](super::directory::Directory::seen_with), the page and the quorum.
 //!
 //! **Invariants.**
 //! - A request that waits carries its token's id in `user`, and gets the rights that the token has when it is
-//!   answered. A reload that revokes a token therefore also ends its blocking queries. Only a request that was
-//!   admitted without ACLs and without limits has no `user`.
+//!   answered. A reload that revokes a token therefore also ends its blocking queries. Only a request that
+//!   was admitted without ACLs and without limits has no `user`.
 //! - A script check needs the owner or a token, whatever else admits a client.
 
 mod network;
@@ -232,8 +232,8 @@ impl Gossip {
         }
     }
 
-    /// Whether only a token admits others to a port. If the daemon has a `--token`, that holds beyond loopback,
-    /// so that a setting which is meant for the users of this host does not admit the network.
+    /// Whether only a token admits others to a port. If the daemon has a `--token`, that holds beyond
+    /// loopback, so that a setting which is meant for the users of this host does not admit the network.
     fn needs_token_at(&self, port: PortId) -> bool {
         let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize);
         self.settings.token.is_some() && !at.is_some_and(|(at, _)| at.ip().is_loopback())

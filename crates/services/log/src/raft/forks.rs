@@ -14,8 +14,8 @@
 //!   candidate whose log ends in that leader's term. So the history that a majority has committed prevails.
 //! - From then on the member is *excluded*: it keeps its data, serves nothing, and reports the fork, until it
 //!   finds a leader with its own history or is elected itself.
-//! - Every member that hears of a fork serves nothing either (see [`losses`](super::losses)). It remembers the
-//!   report until its sender runs without repeating it, or is removed.
+//! - Every member that hears of a fork serves nothing either (see [`losses`](super::losses)). It remembers
+//!   the report until its sender runs without repeating it, or is removed.
 //! - If the lost entries changed the voters, each history can have a leader that never addresses the other's
 //!   members. So a leader also *probes* the servers of its log that are not its members. It names a committed
 //!   entry, and a server that has committed another one at that index reports a fork. A server that has not

@@ -49,7 +49,8 @@ impl BoxRole {
                 return None;
             }
         };
-        // Unless its members show certificates, an overlay on loopback follows the rule for unencrypted links.
+        // Unless its members show certificates, an overlay on loopback follows the rule for unencrypted
+        // links.
         if let Some(OverlayChoice { settings, .. }) = &overlay
             && settings.at.ip().to_canonical().is_loopback()
             && !(self.at_start.plain || (settings.tls && self.at_start.encrypts_links()))

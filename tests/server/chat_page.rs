@@ -287,8 +287,9 @@ fn a_user_changes_a_reset_password_and_keeps_the_conversation_with_a_deleted_use
     bob.load_after(|_| drop(admin(["delete", "bob"])));
     write_as_bob(&mut bob, "from the second bob");
     see(&mut ann, "#remark", "bob is a new user");
+    // The page loads the conversation again after it has shown the notice.
+    wait_until("the first bob's message is gone", || !ann.text("#messages").contains("first"));
     see(&mut ann, "#messages", "from the second bob");
-    assert!(!ann.text("#messages").contains("first"));
     press(&mut ann, "#conversations a[href*='bob~']");
     see(&mut ann, "#messages", "from the first bob");
     assert!(!ann.text("#messages").contains("second"));

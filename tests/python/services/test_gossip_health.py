@@ -171,7 +171,7 @@ if [ -e earlier ]; then cp earlier $log; elif [ -e $log ]; then cp $log earlier;
 exec %s gossip serve --name n1 --data data --http $1:8500 --token a --plain
 """
 ASK = """set -e
-ask() { path=$1; shift; curl -sSf -H 'X-Consul-Token: a' "$@" "n1:8500/$path"; }
+ask() { path=$1; shift; curl -sS --fail-with-body -H 'X-Consul-Token: a' "$@" "n1:8500/$path"; }
 for name in web mail; do
     ask v1/agent/service/register -X PUT -d "{\\"name\\": \\"$name\\"}"
     ovid-control kill n1; ovid-control start n1; sleep 4

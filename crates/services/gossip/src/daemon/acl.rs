@@ -78,8 +78,8 @@ struct Grant {
     is_anonymous: bool,
 }
 
-/// The ids that stand in for a stranger's token: on the routes of discovery, and on the others. No secret
-/// has such an id.
+/// Placeholder token ids for unauthenticated requests: `DISCOVERY` on discovery routes, and `STRANGER` on all
+/// other routes. No real token has either id.
 pub(super) const DISCOVERY: &str = "discovery";
 pub(super) const STRANGER: &str = "stranger";
 /// The header that tells a client that its token may not read some of the results.

@@ -210,7 +210,7 @@ impl Control {
         let is_encrypted = configuration.settings_of(on).encrypts_control_port();
         let open = |ip| -> io::Result<TcpStream> {
             let at = SocketAddr::new(ip, address.port());
-            // A certificate identifies the box, whoever runs it.
+            // TLS authenticates the box by its certificate, so the listener's user need not be checked.
             let stream = if is_encrypted {
                 TcpStream::connect_timeout(&at, CONNECT_TIMEOUT)?
             } else {

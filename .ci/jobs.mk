@@ -32,8 +32,8 @@ services = $(common) part:services
 everything = $(grader) part:services
 rust = *.rs crates src *Cargo.toml Cargo.lock .cargo .clippy.toml rustfmt.toml .ci
 # The root's tests in Rust, and the support and the data of those in Python.
-rust-tests = tests -tests/python -tests/chatroom -tests/systems -tests/netns
-python-support = tests -tests/*.rs -tests/chatroom -tests/netns tests/python tests/systems -tests/python/*/test_*.py
+rust-tests = tests -tests/python -tests/chatroom -tests/systems -tests/netns -tests/corpus
+python-support = tests -tests/*.rs -tests/chatroom -tests/netns -tests/corpus tests/python tests/systems -tests/python/*/test_*.py
 
 python = target/ci-python/bin/python
 # A variable also reaches the Cargo that a test starts, which would otherwise compile every crate again.
@@ -371,6 +371,10 @@ netns/homes-in-time: $(build)
 
 cpython/all: $(build)
 	tests/systems/cpython.py $(ovid) --seed $(seed)
+corpus: private inputs = $(tester) tests/corpus .ci/apt
+corpus: private minutes = $(call size,40,180)
+corpus: $(build)
+	tests/corpus/run.py $(ovid) $(call size,--quick,)
 servers: private inputs = $(grader) tests/systems/servers
 servers: $(build)
 	SEED=$(seed) tests/systems/servers/run $(ovid)
@@ -440,7 +444,7 @@ first: tools build/release build/tests tools/findings build/arm64 $(addprefix bu
 busy:
 compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) bugs/causes platform/replay seeds/linux simulations \
 	$(call size,$(references) ignored,$(seeded-crates) seeds/root simulations/herd) $(threaded) solutions/hashicorp \
-	cpython/all servers compose laptop $(addprefix python/,$(sweep-files)) $(sampled-tests) $(safe-systems) safe/bank ext4 \
+	corpus cpython/all servers compose laptop $(addprefix python/,$(sweep-files)) $(sampled-tests) $(safe-systems) safe/bank ext4 \
 	slurm
 waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
 background: $(call size,lint/arm64 documentation oracle/proto,oracle/raft)

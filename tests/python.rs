@@ -35,6 +35,7 @@ files! {
     test_class_ledger
     test_class_rosters
     test_class_settings
+    test_corpus
     test_decision
     test_dry_run
     test_gradebook

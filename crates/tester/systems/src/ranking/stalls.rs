@@ -67,8 +67,8 @@ fn describe(LeastHolds { need, count, total, length, place, .. }: &LeastHolds) -
 const TIME_SLICE: Duration = Duration::from_millis(4);
 /// What it loses if several do so in a row.
 const DELAY_MAX: Duration = Duration::from_millis(20);
-/// A container that has used up its quota of CPU time stands still for up to this long, and so does a virtual
-/// machine on a busy host.
-const STALL_MAX: Duration = Duration::from_millis(100);
+/// A container with a tenth of a CPU stands still for this long in each period of its quota. No quota takes
+/// the whole period of 100 ms, which is also the commonest timeout in tests.
+const STALL_MAX: Duration = Duration::from_millis(90);
 /// After the sources that a machine has for a whole run.
 const DEGREE_MIN: u64 = 10;

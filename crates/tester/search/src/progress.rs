@@ -1,5 +1,6 @@
 //! Shows the progress of long work, and reads the real clock for it.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -8,6 +9,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_engine::{Costs, Engine, Work, coarse_now};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::process::{is_time_up, note_last_position};
 
@@ -47,17 +49,37 @@ impl ProgressLog {
 /// Explains why a run is slow, unless another run of its session has been explained.
 #[derive(Clone)]
 pub struct Pace {
-    pub(crate) bar: ProgressBar,
-    pub(crate) seed: u64,
-    pub(crate) began: Duration,
-    pub(crate) has_explained: Arc<AtomicBool>,
-    pub(crate) stop: Arc<AtomicBool>,
+    bar: ProgressBar,
+    seed: u64,
+    has_explained: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
+    /// The CPU time of the tracer's thread when the run began.
+    tracer_time: Duration,
+    /// The real time at which the CPU times are next worth reading.
+    next_review: Cell<Duration>,
 }
 
 impl Pace {
+    /// Call this on the thread that is about to do the run.
+    pub(crate) fn new(
+        bar: &ProgressBar,
+        seed: u64,
+        has_explained: &Arc<AtomicBool>,
+        stop: &Arc<AtomicBool>,
+    ) -> Self {
+        Self {
+            bar: bar.clone(),
+            seed,
+            has_explained: Arc::clone(has_explained),
+            stop: Arc::clone(stop),
+            tracer_time: thread_time(),
+            next_review: Cell::new(coarse_now() + SLOW_CPU_TIME),
+        }
+    }
+
     /// Call this between two steps. `name` gives those of the hosts. The run is not affected.
     pub fn check(&self, engine: &mut Engine, name: impl Fn(u32) -> String) {
-        let (reached, took) = (engine.now().since(Time::ZERO), coarse_now().saturating_sub(self.began));
+        let reached = engine.now().since(Time::ZERO);
         if is_time_up() && !self.stop.load(Ordering::Relaxed) {
             let heading =
                 format!("Seed {} had reached {:.1} virtual seconds.", self.seed, reached.as_secs_f64());
@@ -69,18 +91,34 @@ impl Pace {
         if let Some(text) = describe_wrapper().filter(|_| !self.has_explained.swap(true, Ordering::Relaxed)) {
             return self.bar.suspend(|| print_note(&text));
         }
-        if took < LOG_INTERVAL || took <= reached * 4 || self.has_explained.swap(true, Ordering::Relaxed) {
+        if coarse_now() < self.next_review.get() {
             return;
         }
+        self.next_review.set(coarse_now() + Duration::from_secs(1));
+        // The real time also depends on the machine's other work.
+        let (tracing, programs) = (thread_time().saturating_sub(self.tracer_time), engine.cpu_time());
+        let used = tracing + programs;
+        if used < SLOW_CPU_TIME.max(reached * 4) || self.has_explained.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        // A stop costs the program about as much as the tracer.
+        let reason = match Costs::so_far().commonest_call() {
+            Some(call) if programs < 3 * tracing => format!("mostly for system calls such as `{call}`"),
+            _ => "because computing takes no virtual time".to_owned(),
+        };
         let heading = format!(
-            "Seed {} is only at {:.1} virtual seconds after {} s, because computing takes no virtual time.",
+            "Seed {} has used {} s of CPU time for {:.1} virtual seconds, {reason}.",
             self.seed,
+            used.as_secs(),
             reached.as_secs_f64(),
-            took.as_secs()
         );
         let text = [vec![heading], engine.describe_busiest(name)].concat().join("\n");
         self.bar.suspend(|| print_note(&text));
     }
+}
+
+fn thread_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 /// The script of a version manager, such as pyenv's, runs a dozen programs each time before Python starts.
@@ -120,5 +158,6 @@ pub fn real_now() -> Instant {
 }
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const SLOW_CPU_TIME: Duration = Duration::from_secs(10);
 const WRAPPER_STARTS_MIN: u64 = 20;
 const PROGRAMS_PER_WRAPPER_MIN: u64 = 5;

@@ -299,15 +299,8 @@ impl<'a, S: Subject> Session<'a, S> {
             }
             !self.is_stopped() && is_needed()
         };
-        let has_explained = Arc::clone(&self.has_explained_pace);
         // A person's time at a debugger is no slowness.
-        let pace = visit.is_none().then(|| Pace {
-            bar: bar.clone(),
-            seed,
-            began,
-            has_explained,
-            stop: Arc::clone(self.stop),
-        });
+        let pace = visit.is_none().then(|| Pace::new(bar, seed, &self.has_explained_pace, self.stop));
         let logs_calls = matches!(mode, Mode::Logged) || self.settings.logs_calls;
         let has_successors = matches!(mode, Mode::Shared) && !logs_calls;
         let mut attempt = |has_successors| {

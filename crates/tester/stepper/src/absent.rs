@@ -40,6 +40,11 @@ impl Stepper {
         match self.0 {}
     }
 
+    /// Cannot be called.
+    pub fn cpu_time(&self) -> std::time::Duration {
+        match self.0 {}
+    }
+
     /// Always fails with [`Error::Unavailable`].
     pub fn start(_: &Program, _: Files, _: Option<Box<dyn Network>>) -> Result<Self, Error> {
         Err(Error::Unavailable(

@@ -28,6 +28,14 @@ impl Costs {
         let added = |key, count: u64| count.saturating_sub(earlier.0.get(key).copied().unwrap_or(0));
         Self(self.0.iter().map(|(key, &count)| (key.clone(), added(key, count))).collect())
     }
+
+    /// The system call with the most stops.
+    pub fn commonest_call(&self) -> Option<&str> {
+        // The rows in parentheses are no calls of the program.
+        let calls =
+            self.0.iter().filter(|((group, name), _)| *group == Group::Calls && !name.starts_with('('));
+        calls.max_by_key(|&(_, count)| count).map(|((_, name), _)| name.as_str())
+    }
 }
 
 /// `master/ovid_master/system/costs.py` reads this table.

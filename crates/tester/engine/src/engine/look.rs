@@ -72,6 +72,11 @@ impl Engine {
         (lines, threads.map(|thread| thread.frames.into_iter().map(|it| it.function).collect()).collect())
     }
 
+    /// The real CPU time of the programs' processes that are alive.
+    pub fn cpu_time(&self) -> Duration {
+        self.running.values().map(|it| it.stepper.cpu_time()).sum()
+    }
+
     /// Names the thread that has cost the most real time, and shows its stack in the same way. `name` gives
     /// those of the hosts.
     pub fn describe_busiest(&mut self, name: impl Fn(u32) -> String) -> Vec<String> {

@@ -52,6 +52,11 @@ impl Stepper {
         Some(BusyThread { id, process, name: self.describe_thread(task), real_time })
     }
 
+    /// The real CPU time of the processes that are alive.
+    pub fn cpu_time(&self) -> std::time::Duration {
+        self.kernel.processes.tracees().filter_map(crate::host::tracee::Tracee::cpu_time).sum()
+    }
+
     /// Names a thread as the program's author would. Some runtimes, such as Java's, give each thread a name.
     pub(crate) fn describe_thread(&self, task: &Task) -> String {
         let comm = task.tracee.proc_file("comm");

@@ -477,6 +477,8 @@ pub enum Notice {
     Refused(String),
     /// The call was allowed, and its result may differ between runs.
     Leak(String),
+    /// The real clock has decided how far a thread got before it reacted to another, or to a signal.
+    Unrepeatable(String),
     /// The call has succeeded, but lacks an effect that it has on Linux.
     Ignored(String),
     /// The calls work, but take longer than on Linux.
@@ -514,6 +516,10 @@ impl fmt::Display for Notice {
         match self {
             Self::Refused(what) => write!(f, "{what}, which virtual time does not support"),
             Self::Leak(what) => write!(f, "{what}, which can make runs with the same seed differ"),
+            Self::Unrepeatable(what) => write!(
+                f,
+                "{what}, so the real clock decided its number of rounds (a sleep or a yield in each round avoids that)"
+            ),
             Self::Unpreempted(what) => {
                 write!(f, "{what}, where threads switch only at system calls, so races can go unnoticed")
             }

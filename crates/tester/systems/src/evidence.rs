@@ -146,6 +146,9 @@ pub(crate) struct Evidence {
     /// The calls that virtual time has refused, each as a sentence.
     #[serde(skip)]
     pub(crate) refusals: Vec<String>,
+    /// Those of the sentences that are about the real clock instead.
+    #[serde(skip)]
+    pub(crate) unrepeatable_waits: SortedSet<String>,
     /// In a run that logs its system calls, a paragraph with the last failed ones of the program that failed.
     #[serde(skip)]
     pub(crate) failed_calls: Option<String>,
@@ -177,6 +180,8 @@ pub(crate) enum Gap {
     OtherRun(String),
     /// Why the results of the suite are incomplete.
     MissingTests(String),
+    /// Which wait the real clock has ended.
+    RealClock(String),
 }
 
 /// The sender, the receiver and the delivered bytes of each link, at one moment.
@@ -271,6 +276,14 @@ impl Evidence {
         );
     }
 
+    /// After a wait that the real clock has ended, the same seed may pass in one run and fail in the next. So
+    /// a pass proves nothing, and such a wait excuses a failure as a refused call does.
+    pub(crate) fn add_unrepeatable_waits(&mut self, waits: SortedSet<String>) {
+        self.gap = self.gap.take().or(waits.first().cloned().map(Gap::RealClock));
+        self.refusals.extend(waits.iter().cloned());
+        self.unrepeatable_waits = waits;
+    }
+
     /// The tests of the suite that have failed, with the inconclusive ones last.
     pub(crate) fn failed_tests(&self) -> impl Iterator<Item = &TestResult> {
         ovid_suites::failed_tests(&self.tests)
@@ -333,6 +346,8 @@ impl Evidence {
         let refusals = self.excusing_refusals();
         let what = if let Some(difference) = &self.linux_differs {
             difference.clone()
+        } else if let Some(wait) = self.unrepeatable_waits.iter().find(|it| refusals.contains(&it.as_str())) {
+            wait.clone()
         } else if !refusals.is_empty() {
             format!("Virtual time has refused a call, which may be the cause: {}", refusals.join(" "))
         } else if let Some(obstruction) = &self.obstruction {
@@ -368,7 +383,7 @@ impl fmt::Display for Gap {
             format!("The client{plural} of {}", listed(nodes.iter().map(|node| format!("n{node}"))))
         };
         match self {
-            Self::OtherRun(why) | Self::MissingTests(why) => f.write_str(why),
+            Self::OtherRun(why) | Self::MissingTests(why) | Self::RealClock(why) => f.write_str(why),
             Self::NoFault => f.write_str(
                 "No fault hit a running server. Raise `time-limit` or --seeds, or lower `fault-interval`.",
             ),

@@ -317,7 +317,7 @@ impl Kernel {
 
     pub(crate) fn notice(&mut self, notice: Notice) {
         log::debug!("stepper: the program {notice}");
-        if matches!(notice, Notice::Refused(_) | Notice::Missing(_)) {
+        if matches!(notice, Notice::Refused(_) | Notice::Missing(_) | Notice::Unrepeatable(_)) {
             self.note_incident(IncidentKind::Call(notice.clone()));
         }
         // Probes must not crowd out the notices that matter.

@@ -400,6 +400,8 @@ impl<'a> Stages<'a> {
         let refusals: SortedSet<_> = refusals.map(|(_, text)| text.clone()).collect();
         evidence.refusals = refusals.into_iter().collect();
         evidence.notes.extend_from_slice(&evidence.refusals);
+        let waits = self.notes.iter().filter(|(notice, _)| matches!(notice, Notice::Unrepeatable(_)));
+        evidence.add_unrepeatable_waits(waits.map(|(_, text)| text.clone()).collect());
         let ignored = self.notes.iter().filter(|(notice, _)| {
             matches!(notice, Notice::Ignored(_) | Notice::Slowed(_) | Notice::Unpreempted(_))
         });

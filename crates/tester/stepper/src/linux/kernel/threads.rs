@@ -103,6 +103,14 @@ pub(crate) struct Parked {
     pub(crate) turns: u64,
     pub(crate) earliest_ns: u64,
     pub(crate) deadline_ns: Option<u64>,
+    pub(crate) siblings: Siblings,
+}
+
+/// A summary of the other threads of a process, which changes when one of them runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Siblings {
+    pub(crate) count: usize,
+    pub(crate) cpu_ns: u64,
 }
 
 /// A blocking call that is held at its entry.
@@ -178,6 +186,8 @@ pub(crate) struct Spin {
     pub(crate) misses: u32,
     /// Its stops since it was last parked.
     pub(crate) stops: u32,
+    /// Whether another thread or a signal may have ended its loop, and it has not gone round since.
+    pub(crate) has_news: bool,
 }
 
 /// A call that is tried again after the next wake of one side of a channel.

@@ -16,7 +16,9 @@
 //!
 //! A thread whose state keeps changing is preempted only when it has used the program's `stall_limit` of CPU
 //! time, at an instruction that the real clock decides. The run may then not repeat, which its hash shows.
-//! A thread that times ever longer computations would get there anyway, and is preempted sooner.
+//! A thread that times ever longer computations would get there anyway, and is preempted sooner. If a
+//! preempted thread leaves its loop as soon as another one has run, it was waiting, and its state shows the
+//! real clock to the program. That causes [`Notice::Unrepeatable`].
 //!
 //! Once preempted, a computation takes as much virtual time as CPU time for another `stall_limit`. Then each
 //! slice takes up to 25 times as much virtual time, so that an endless loop stays affordable.
@@ -33,7 +35,7 @@ use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
 use crate::linux::kernel::arch;
 use crate::linux::kernel::injection::TAMPERED;
-use crate::linux::kernel::threads::{Parked, Spin, State, Turn};
+use crate::linux::kernel::threads::{Parked, Siblings, Spin, State, Turn};
 use crate::linux::kernel::watchdog::Busy;
 use crate::{FixedHasher, IncidentKind, Notice};
 
@@ -73,7 +75,16 @@ type Snapshot = (u64, u64);
 
 impl Spin {
     fn new(tracee: Tracee, point: u64, period: usize, slices: u32) -> Self {
-        Self { point, code: tracee.read_words(point).ok(), period, slices, parks: 0, misses: 0, stops: 0 }
+        Self {
+            point,
+            code: tracee.read_words(point).ok(),
+            period,
+            slices,
+            parks: 0,
+            misses: 0,
+            stops: 0,
+            has_news: false,
+        }
     }
 
     /// The instructions after the loop may have gained or lost a breakpoint.
@@ -165,11 +176,36 @@ impl Stepper {
         if spin.slices == 0 && is_parked && (is_due || spin.parks.is_multiple_of(PARKS_PER_POINT)) {
             return Pursuit { probe: Some(Probe::new(2 * spin.period + 1)), ..Pursuit::default() };
         }
-        Pursuit { trap: (!is_due).then(|| (spin.point, Vec::new())), is_free: is_due, ..Pursuit::default() }
+        let trap = (!is_due || spin.has_news).then(|| (spin.point, Vec::new()));
+        Pursuit { trap, is_free: is_due, ..Pursuit::default() }
+    }
+
+    /// Call this when the turn of a parked thread has begun.
+    pub(super) fn note_unparking(&mut self, parked: Parked, is_signalled: bool) {
+        // Runtimes with threads use signals to interrupt any computation, as Go's scheduler does.
+        let siblings = self.siblings();
+        let has_news = if is_signalled { siblings.count == 0 } else { siblings != parked.siblings };
+        if let Some(spin) = &mut self.kernel.task_mut().spin {
+            spin.has_news = spin.slices > 0 && has_news;
+        }
+    }
+
+    fn siblings(&self) -> Siblings {
+        let slots = self.kernel.slots_of(self.kernel.task().process).filter(|&it| it != self.kernel.current);
+        let times_ns: Vec<_> = slots.map(|slot| self.kernel.shared.slot(slot).cpu_ns.get()).collect();
+        Siblings { count: times_ns.len(), cpu_ns: times_ns.into_iter().fold(0, u64::wrapping_add) }
     }
 
     /// Notes that a thread has made a call. If it did so within its slice, it is probably done computing.
-    pub(super) fn end_pursuit(&mut self, pursuit: &Pursuit) {
+    pub(super) fn end_pursuit(&mut self, pursuit: &Pursuit, call: Option<i64>) {
+        // The thread only reads what a signal's handler has set after that has returned.
+        if call != Some(libc::SYS_rt_sigreturn)
+            && self.kernel.task_mut().spin.as_mut().is_some_and(|spin| std::mem::take(&mut spin.has_news))
+        {
+            let thread = self.describe_thread(self.kernel.task());
+            let what = format!("had {thread} wait in a loop that computes and makes no system call");
+            self.kernel.notice(Notice::Unrepeatable(what));
+        }
         if pursuit.is_free {
             self.kernel.task_mut().spin.take_if(|spin| {
                 spin.misses += MISSES_MAX / 2;
@@ -221,7 +257,12 @@ impl Stepper {
             return Some(Turn::Continues);
         }
         let spin = self.kernel.task_mut().spin.as_mut()?;
-        if states.contains(&state) || spin.slices > 0 && states.len() == HITS_MAX {
+        // The first pass may belong to a round that has already looked for the news.
+        spin.has_news &= states.len() < 2;
+        if pursuit.is_free && !spin.has_news {
+            pursuit.trap = None;
+            return Some(Turn::Continues);
+        } else if states.contains(&state) || spin.slices > 0 && states.len() == HITS_MAX {
             spin.misses = if spin.slices == 0 { 0 } else { spin.misses };
             self.park(&registers, Some(UNPROVEN_NS));
             return Some(Turn::Ends);
@@ -346,7 +387,7 @@ impl Stepper {
         // Threads that spin for each other must let time pass.
         let pause_ns = PAUSE_NS_MIN << parks.min(PAUSE_DOUBLINGS_MAX);
         let now_ns = self.kernel.shared.clock.now();
-        let turns = self.kernel.shared.turns.get();
+        let (turns, siblings) = (self.kernel.shared.turns.get(), self.siblings());
         self.kernel.save_registers(self.kernel.current, registers);
         let task = self.kernel.task_mut();
         log::debug!("stepper: spinning thread parked id={} pause_ns={pause_ns}", task.id);
@@ -356,7 +397,7 @@ impl Stepper {
         }
         let deadline_ns = limit_ns.map(|limit_ns| now_ns + limit_ns);
         assert!(matches!(task.state, State::Free), "only a thread that runs can spin");
-        task.state = State::Parked(Parked { turns, earliest_ns: now_ns + pause_ns, deadline_ns });
+        task.state = State::Parked(Parked { turns, earliest_ns: now_ns + pause_ns, deadline_ns, siblings });
     }
 }
 

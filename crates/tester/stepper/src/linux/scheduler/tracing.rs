@@ -66,6 +66,9 @@ impl Stepper {
         let call = Call { tracee, process: tracee, registers: self.kernel.saved_registers(slot) };
         let was_parked = matches!(state, State::Parked(_));
         let is_due = matches!(&state, State::Parked(it) if !is_signalled && it.deadline_ns.is_some_and(|at| at <= now_ns));
+        if let State::Parked(parked) = state {
+            self.note_unparking(parked, is_signalled);
+        }
         if let State::Syncing(barrier) = state {
             self.kernel.storage.files.table().end_sync(barrier);
         }
@@ -158,7 +161,7 @@ impl Stepper {
                         is_same_stretch = true;
                         continue;
                     }
-                    self.end_pursuit(&pursuit);
+                    self.end_pursuit(&pursuit, call.map(|it| it.number()));
                     // If the process was killed, the next wait reports that.
                     call.map_or(Ok(Turn::Continues), |call| self.enter_call(call))?
                 }

@@ -57,6 +57,54 @@ count = count_for(0.5, lambda: (near.send(bytes(50)), far.recv(50)))
 assert 5000 < count < 15000, count
 """)
 
+    def test_a_loop_that_ends_at_a_time_makes_no_more_rounds_than_on_linux_whatever_it_calls(self):
+        self.holds("""
+import contextlib, fcntl
+holder, null = open("lock", "wb"), open("/dev/null", "wb", buffering=0)
+fcntl.flock(holder, fcntl.LOCK_EX)
+def lock():
+    with open("lock", "wb") as other, contextlib.suppress(BlockingIOError):
+        fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+reader, writer = os.pipe()
+def look():
+    os.write(writer, b"x"), os.read(reader, 1), [os.stat("/usr") for _ in range(50)]
+
+for action, most in (lock, 2000), (lambda: null.write(b"x"), 8000), (look, 600):
+    time.sleep(1)
+    count = count_for(0.05, action)
+    assert most / 4 < count < most, (action, count)
+""")
+
+    def test_a_thread_that_is_busy_with_files_delays_no_other(self):
+        self.holds("""
+reader, writer = os.pipe()
+def look():
+    os.write(writer, b"x"), os.read(reader, 1), [os.stat("/usr") for _ in range(500)]
+threading.Thread(target=count_for, args=[0.1, look]).start()
+assert count_for(0.1, lambda: time.sleep(0.002)) > 25
+""")
+
+    def test_unused_descriptors_and_sockets_are_closed_without_a_stop(self):
+        if platform.machine() != "x86_64":
+            self.skipTest("only x86-64 has the patches")
+        self.put(
+            "script.py",
+            """import contextlib, os, socket, time
+began = time.monotonic()
+for number in range(10, 50000):
+    with contextlib.suppress(OSError):
+        os.close(number)
+assert time.monotonic() - began < 0.1
+for _ in range(1000):
+    with socket.socket(socket.AF_UNIX) as link, contextlib.suppress(OSError):
+        link.bind("script.py")
+""",
+        )
+        report = self.ovid("--seed", 1, "--costs", "--", "python3", "-S", "script.py", status=0)
+        stops = {name: int(count) for count, name in re.findall(r"(\d+)  (close|socket|bind)\n", report)}
+        self.assertEqual(stops["bind"], 2000)
+        self.assertLess(stops["close"] + stops["socket"], 500)
+
     def test_redials_without_a_pause_slow_down_and_delay_no_other_thread(self):
         report = self.holds("""
 def dial():
@@ -247,22 +295,25 @@ assert count > 100, count
 
 
 class Shortcuts(InFolder):
-    def test_a_narrow_counter_in_a_busy_loop_does_not_jump(self):
+    def test_a_wait_that_the_real_clock_has_ended_gives_no_verdict_and_its_counter_does_not_jump(self):
         self.put(
             "count.c",
             """#include <pthread.h>
+#include <stdio.h>
 #include <unistd.h>
 _Atomic int narrow, stop; _Atomic long wide;
 void *count(void *unused) { while (!stop) narrow++, wide++; return unused; }
 int main(void) {
     pthread_t thread; pthread_create(&thread, 0, count, 0);
     usleep(10000); stop = 1; pthread_join(thread, 0);
-    return narrow != wide;
+    puts(narrow == wide ? "in step" : "apart");
+    return narrow % 2;
 }""",
         )
         subprocess.run(["cc", "-O1", "-pthread", "count.c"], cwd=self.folder, check=True)
-        self.put("system.toml", '[test]\nonce = "./a.out"\n')
-        self.ovid("--seed", 1, status=0)
+        self.put("system.toml", '[test]\nonce = "./a.out >out"\n')
+        self.assertIn("the real clock decided its number of rounds", self.ovid("--seed", 1, status=2))
+        self.assertEqual((self.folder / "store/latest/nodes/test/out").read_text(), "in step\n")
 
     def test_many_mappings_get_the_same_addresses_in_a_container(self):
         self.put(

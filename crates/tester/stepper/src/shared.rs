@@ -108,6 +108,8 @@ pub(crate) struct Thread {
     /// operations over the same period.
     pub(crate) polls: Cell<u64>,
     pub(crate) file_calls: Cell<u64>,
+    /// When it will have worked off its backlog of file operations; see [`costs`].
+    pub(crate) file_backlog_end_ns: Cell<u64>,
     /// The polls that have found ready files over that period, and since it last woke a thread.
     pub(crate) ready_polls: Cell<u64>,
     /// A digest of its registers when it last read the CPU's counter.

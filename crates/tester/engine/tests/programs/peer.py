@@ -197,6 +197,19 @@ def dial():
         twin.close()
 
 
+def probe():
+    """Creates Unix sockets, most of which never get a name or a peer."""
+    for _ in range(100):
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | rng.choice((0, socket.SOCK_NONBLOCK))) as link:
+            if rng.random() < 0.3:
+                attempt("name", partial(link.bind, "\0probe"))
+                attempt("listen", link.listen)
+            elif rng.random() < 0.3:
+                attempt("reach", partial(link.connect, "\0probe"))
+            if rng.random() < 0.3:
+                attempt("probed", lambda it=link: len(select.select([it], [], [], 0.001)[0]))
+
+
 def serve():
     while True:
         with socket.create_server(("0.0.0.0", 7200)) as server:
@@ -248,7 +261,7 @@ datagrams = [new_datagram_socket(port, socket.AF_INET6) for port in (7103, 7104)
 datagrams[0].setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 0)
 datagrams[1].connect(mapped[0])
 threading.Thread(target=gossip, args=[datagrams, mapped], daemon=True).start()
-for task in (visit, dial, serve):
+for task in (visit, dial, serve, probe, probe):
     threading.Thread(target=task, daemon=True).start()
 for _ in range(2):
     threading.Thread(target=block, args=[incoming[3]], daemon=True).start()

@@ -121,6 +121,11 @@ impl Channels {
         &self.sockets[&id]
     }
 
+    /// Whether a channel is a socket that no other can reach, so that closing it concerns nobody.
+    pub(crate) fn is_unused_socket(&self, id: Id) -> bool {
+        self.sockets.get(&id).is_some_and(|it| it.name.is_none() && it.peer.is_none())
+    }
+
     pub(crate) fn peer_address(&self, id: Id) -> Result<&[u8], Errno> {
         let peer = self.sockets[&id].peer.as_ref().ok_or(Errno::NOTCONN)?;
         Ok(self.sockets.get(&peer.id).map_or(&peer.address, |it| &it.address))

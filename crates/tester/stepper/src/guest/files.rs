@@ -8,7 +8,7 @@
 use core::sync::atomic::{Ordering, compiler_fence};
 
 use crate::errno::Errno;
-use crate::shared::idling::FREE_FILE_CALLS;
+use crate::shared::costs::Price;
 use crate::shared::lent_files::{CLOSED_MAX, EMPTY_PATH, Key, Lookup, Purpose, RealFile, Status};
 use crate::shared::number;
 use crate::{own_call, shared};
@@ -16,15 +16,17 @@ use crate::{own_call, shared};
 /// Whether a call is unobservable and worth an [`attempt`], which must follow at once.
 pub(crate) fn is_candidate(call: i64, arguments: [u64; 6]) -> bool {
     let files = &shared().lent_files;
-    let is_regular = || lent_file(arguments[0]).is_some_and(|(_, status)| status.is_file());
+    let is_lent = |status: &Status| status.is_file() && files.file(status.identity()).is_some();
     files.are_usable.get()
-        && shared().thread().file_calls.get() < FREE_FILE_CALLS
+        && shared().is_file_call_free()
         && match call {
             number::READ | number::PREAD64 => lent_file(arguments[0])
                 .is_some_and(|(file, status)| status.is_file() && (file.inode == 0 || note_read(file.inode))),
             number::CLOSE => {
                 let is_noticed = files.are_watched.get() || files.is_close_awaited.get();
-                !is_noticed && files.closed_count.get() < CLOSED_MAX && is_regular()
+                let may_close = !is_noticed && files.closed_count.get() < CLOSED_MAX;
+                status_of(arguments[0])
+                    .map_or_else(|errno| errno == Errno::BADF, |it| may_close && is_lent(&it))
             }
             number::FSTAT => true,
             _ => Lookup::of(call, arguments).is_some(),
@@ -33,13 +35,20 @@ pub(crate) fn is_candidate(call: i64, arguments: [u64; 6]) -> bool {
 
 /// The result of a candidate, or `None` if it needs the stepper.
 pub(crate) fn attempt(call: i64, arguments: [u64; 6]) -> Option<i64> {
+    // Daemons close every possible descriptor, of which there can be a million.
+    if call == number::CLOSE && status_of(arguments[0]).is_err() {
+        shared().add_file_backlog(Price::Trivial);
+        return Some(-i64::from(Errno::BADF.0));
+    }
     // A call that faults is charged too.
-    let calls = shared().thread().file_calls.get();
+    let thread = shared().thread();
+    let (calls, backlog_end_ns) = (thread.file_calls.get(), thread.file_backlog_end_ns.get());
     shared().charge_file_call();
     compiler_fence(Ordering::SeqCst);
     let result = answer(call, arguments);
     if result.is_none() {
-        shared().thread().file_calls.set(calls);
+        thread.file_calls.set(calls);
+        thread.file_backlog_end_ns.set(backlog_end_ns);
     }
     result
 }
@@ -70,7 +79,7 @@ fn look_up(Lookup { path, follows, purpose }: Lookup) -> Option<i64> {
     let status = files.status(&Key::of_path((path..).map(byte_at), follows)?)?;
     let Errno(errno) = match purpose {
         // The kernel finds a descriptor before it looks at the path.
-        Purpose::Open if status.exists() || status_of(files.spare_descriptor.get()).is_some() => {
+        Purpose::Open if status.exists() || status_of(files.spare_descriptor.get()).is_ok() => {
             return None;
         }
         _ if !status.exists() => Errno::NOENT,
@@ -98,13 +107,16 @@ fn shown_status(descriptor: u64) -> Option<Status> {
 }
 
 fn lent_file(descriptor: u64) -> Option<(RealFile, Status)> {
-    let status = status_of(descriptor)?;
+    let status = status_of(descriptor).ok()?;
     Some((shared().lent_files.file(status.identity())?, status))
 }
 
-fn status_of(descriptor: u64) -> Option<Status> {
+fn status_of(descriptor: u64) -> Result<Status, Errno> {
     let mut status = Status::MISSING;
-    (own_call(number::FSTAT, [descriptor, &raw mut status as u64, 0, 0]) == 0).then_some(status)
+    match own_call(number::FSTAT, [descriptor, &raw mut status as u64, 0, 0]) {
+        0 => Ok(status),
+        error => Err(Errno(-error as i32)),
+    }
 }
 
 fn byte_at(address: u64) -> u8 {

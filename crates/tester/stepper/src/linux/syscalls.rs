@@ -58,6 +58,8 @@ use crate::host::call::Call;
 use crate::host::tracee::Errno;
 use crate::shared::Phase;
 use crate::shared::clock::TICK_NS;
+use crate::shared::costs::Price;
+use crate::shared::quick::is_worth_patching;
 use crate::{Notice, host};
 
 /// A call of the running thread, with all that its handler can reach. There is no path to the scheduler, the
@@ -90,6 +92,12 @@ pub(super) fn is_unobservable(kernel: &mut Kernel, call: &Call) -> bool {
     Syscall { kernel, call }.is_unobservable()
 }
 
+/// Whether [`dispatch`] adds a call to the host's [backlog](crate::shared::costs), whatever its handler does.
+#[allow(dead_code, reason = "only some builds record the starts of programs")]
+pub(super) fn has_price_of_stop(kernel: &mut Kernel, call: &Call) -> bool {
+    Syscall { kernel, call }.has_price_of_stop()
+}
+
 impl Call {
     fn wait(&self, until: Until, deadline_ns: Option<u64>) -> Action {
         Action::Wait(Box::new(Wait::new(self, until, deadline_ns)))
@@ -108,6 +116,7 @@ impl Syscall<'_> {
             // Python lists folders to find a module, such as pdb, unless it still has their listings.
             libc::SYS_close => {
                 self.kernel.descriptors.is_untracked_file(self.call.process, first)
+                    || self.kernel.descriptors.is_unused(self.call.process, first)
                     || self.kernel.process().language == super::kernel::language::Language::Python
                         && self.kernel.descriptors.is_folder(self.call.process, first)
             }
@@ -125,10 +134,19 @@ impl Syscall<'_> {
         }
     }
 
+    /// The calls that the guest may answer are left out, because a shortcut must not change a price.
+    fn has_price_of_stop(&mut self) -> bool {
+        !is_worth_patching(self.call.number(), self.call.arguments()) && !self.is_unobservable()
+    }
+
     fn dispatch(&mut self) -> Result<Action, Errno> {
         // A paused call is dispatched again, so the pause must precede all of its effects.
         if let Some(pause) = self.kernel.pause_start(self.call) {
             return Ok(pause);
+        }
+        if self.has_price_of_stop() {
+            let is_opening = table::row(self.call.number()).has(Flag::Opening);
+            self.kernel.shared.charge_stop(if is_opening { Price::Creation } else { Price::Stop });
         }
         if self.touches_kernel() {
             // The previous call's changes must be polled before this call marks the files as stale again.

@@ -8,6 +8,7 @@
 //! that works is due. Spinning therefore makes no thread miss a deadline that it would keep by sleeping.
 
 use super::clock::TICK_NS;
+use super::costs::Price;
 use super::{Phase, Shared, Thread};
 
 /// How the duration of a round grows with the number of rounds.
@@ -61,10 +62,14 @@ impl Shared {
         }
     }
 
-    /// Charges for a file operation. File operations are normally free, so that a run's timing does not
-    /// depend on whether a runtime has cached its compiled code. A thread that makes very many is assumed to
-    /// be polling.
+    /// Whether a call on a file would take no time, and need not end the running thread's turn.
+    pub(crate) fn is_file_call_free(&self) -> bool {
+        self.thread().file_calls.get() < FREE_FILE_CALLS && !self.is_file_backlog_full()
+    }
+
+    /// Charges for a file operation. A thread that makes very many without progress is assumed to be polling.
     pub(crate) fn charge_file_call(&self) {
+        self.add_file_backlog(Price::Stop);
         let calls = &self.thread().file_calls;
         calls.set(calls.get().saturating_add(1));
         if calls.get() > FREE_FILE_CALLS {

@@ -11,8 +11,9 @@
 //! would notice them. A call that has to wait ends its thread's turn, and is logged too. The stepper then
 //! takes the wait over, and completes the call.
 //!
-//! The guest also creates and closes the placeholders of TCP sockets. A [`new_socket`] has no mailbox until
-//! the next stop, but it can get options, and be refused by a destination that is known to be closed.
+//! The guest also creates and closes the placeholders of stream sockets. A [`new_socket`] has no mailbox
+//! until the next stop, but with TCP it can get options, and be refused by a destination that is known to be
+//! closed.
 
 use core::cell::Cell;
 
@@ -197,11 +198,13 @@ impl Buffer {
     }
 }
 
-/// What the route of a TCP socket has in place of a mailbox, if the guest has created it since the last stop.
+/// What the route of a socket has in place of a mailbox, if the guest has created it since the last stop.
 /// The mailboxes with these indexes stay empty.
 pub(crate) mod new_socket {
+    /// It can only be closed. All kinds after it have TCP.
+    pub(crate) const UNIX: u32 = 50_001;
     /// It may not dial.
-    pub(crate) const OTHER: u32 = 50_001;
+    pub(crate) const OTHER: u32 = UNIX + 1;
     /// It is blocking, and has neither an address nor an option that restricts its peers.
     pub(crate) const V4: u32 = OTHER + 1;
     pub(crate) const V6: u32 = OTHER + 2;

@@ -4,7 +4,6 @@ use core::ops::Range;
 use core::sync::atomic::Ordering;
 
 use super::clock::{FOREVER_NS, TICK_NS};
-use super::idling::FREE_FILE_CALLS;
 use super::number;
 use super::{NEVER, Phase, Shared, priority};
 
@@ -70,12 +69,12 @@ impl Shared {
     /// between threads. It may also lose its CPU for a while before it communicates, as on a busy machine.
     ///
     /// An unobservable call is no occasion for that, because how many there are depends on the machine's
-    /// libraries and on the program's print statements. But a thread that makes very many is polling.
+    /// libraries and on the program's print statements. But a thread that makes very many must let time pass.
     pub(crate) fn admit(&self, call: i64, is_unobservable: bool) -> bool {
         self.count_call();
-        if is_unobservable && self.thread().file_calls.get() < FREE_FILE_CALLS {
+        if is_unobservable && self.is_file_call_free() {
             return true;
-        } else if self.stalls_for_debt() {
+        } else if self.stalls_for_debt() || self.stalls_for_files() {
             return false;
         }
         let communicates =

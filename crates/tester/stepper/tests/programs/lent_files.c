@@ -116,6 +116,16 @@ int main(int count, char **words) {
     printf("%ld\n", now.tv_nsec);
     usleep(1);
 
+    // So it does if the thread makes progress in between, and a little if it closes unused descriptors.
+    for (int round = 0; round < 21000; round++) {
+        syscall(SYS_newfstatat, AT_FDCWD, at("nothing"), &status, 0);
+        assert(syscall(SYS_close, 500 + round) < 0 && errno == EBADF);
+        if (round % 5000 == 0) usleep(1);
+    }
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    printf("%ld\n", now.tv_nsec);
+    usleep(1);
+
     // The stubs of the patched sites do not show.
     char line[4096];
     int mappings = 0;

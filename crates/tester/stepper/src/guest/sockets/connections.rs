@@ -1,4 +1,4 @@
-//! Creates, configures and closes TCP sockets, and fails their dials of closed ports.
+//! Creates and closes stream sockets. Also configures those with TCP, and fails their dials of closed ports.
 
 use super::{Attempt, claim_outbox, done, find_destination, load, log, outbox_room, socket_of, store};
 use crate::errno::Errno;
@@ -13,12 +13,13 @@ pub(super) fn open([family, kind, protocol, ..]: [u64; 6]) -> Attempt {
     let (family, kind) = (u16::try_from(family as i32).ok()?, kind as i32);
     let socket = match (family, kind & !(NONBLOCK | CLOEXEC), protocol as i32) {
         (AF_INET | AF_INET6, STREAM, 0 | TCP) if kind & NONBLOCK != 0 => new_socket::OTHER,
+        (AF_UNIX, STREAM, 0) => new_socket::UNIX,
         (AF_INET, STREAM, 0 | TCP) => new_socket::V4,
         (AF_INET6, STREAM, 0 | TCP) => new_socket::V6,
         _ => return None,
     };
     let bytes = outbox_room(0, size_of::<[i32; 2]>()).filter(|_| shared().mailboxes.may_open.get())?;
-    let file = own_call(number::SOCKET, [AF_UNIX, kind.cast_unsigned().into(), 0, 0]);
+    let file = own_call(number::SOCKET, [AF_UNIX.into(), kind.cast_unsigned().into(), 0, 0]);
     let file = i32::try_from(file).ok().filter(|&file| file >= 0)?;
     store(bytes, 0, [family.into(), kind]);
     set_route(file, socket);
@@ -110,7 +111,8 @@ pub(super) fn shut_down([file, how, ..]: [u64; 6]) -> Attempt {
 }
 
 pub(super) fn close(file: i32) -> Attempt {
-    let socket = socket_with(file, Mailbox::CLOSABLE)?;
+    let new_unix_socket = socket_of(file).filter(|&it| it == new_socket::UNIX);
+    let socket = new_unix_socket.or_else(|| socket_with(file, Mailbox::CLOSABLE))?;
     // Only the stepper knows whether this is the last descriptor, which would take the watches with it.
     if shared().epolls.is_watched(socket) || shared().mailboxes.is_change_awaited.get() {
         return None;
@@ -122,7 +124,7 @@ pub(super) fn close(file: i32) -> Attempt {
     done(0)
 }
 
-/// The socket behind a descriptor, if it is new or its mailbox has one of the flags.
+/// The socket behind a descriptor, if it is a new one with TCP, or its mailbox has one of the flags.
 fn socket_with(file: i32, flags: u16) -> Option<u32> {
     let has_flag = |socket| shared().mailboxes.mailbox(socket).get().flags & flags != 0;
     socket_of(file).filter(|&socket| socket >= new_socket::OTHER || has_flag(socket))
@@ -133,7 +135,7 @@ fn set_route(file: i32, socket: u32) {
     shared().mailboxes.route(process, file).set(Route { process, file, socket, set: 0 });
 }
 
-const AF_UNIX: u64 = 1;
+const AF_UNIX: u16 = 1;
 /// `SOCK_STREAM` and its flags.
 const STREAM: i32 = 1;
 const NONBLOCK: i32 = 0x800;

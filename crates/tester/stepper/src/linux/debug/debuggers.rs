@@ -62,7 +62,7 @@ enum Role {
     #[default]
     Program,
     /// A thread of the program that runs the debugger's code, with its counts of calls from before.
-    Stopped { polls: u64, file_calls: u64 },
+    Stopped { polls: u64, file_calls: u64, file_backlog_end_ns: u64 },
     /// A thread of the debugger or of the runtime. Its clocks keep running while the program is suspended.
     Helper,
 }

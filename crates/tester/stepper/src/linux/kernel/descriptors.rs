@@ -90,6 +90,16 @@ impl Descriptors {
         })
     }
 
+    /// Whether the process has no descriptor with this number.
+    pub(crate) fn is_unused(&self, process: Tracee, number: RawFd) -> bool {
+        let key = (process, number);
+        let is_known = self.fetched.contains_key(&key)
+            || self.emulated.contains_key(&key)
+            || self.regular.contains_key(&key);
+        let link = || process.proc_path(&format!("fd/{number}")).symlink_metadata();
+        !is_known && link().is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+    }
+
     pub(crate) fn is_folder(&self, process: Tracee, number: RawFd) -> bool {
         !self.emulated.contains_key(&(process, number)) && process.proc_path(&format!("fd/{number}")).is_dir()
     }

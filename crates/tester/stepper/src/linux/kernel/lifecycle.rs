@@ -69,7 +69,7 @@ impl Kernel {
         thread.priority.set(crate::shared::priority::FIRST);
         thread.is_interpreted.set(self.shared.thread().is_interpreted.get());
         let times = [&thread.due_ns, &thread.cpu_ns, &thread.debt_ns, &thread.state_at_counter];
-        let rounds = [&thread.polls, &thread.ready_polls, &thread.file_calls];
+        let rounds = [&thread.polls, &thread.ready_polls, &thread.file_calls, &thread.file_backlog_end_ns];
         for field in times.into_iter().chain(rounds) {
             field.set(0);
         }

@@ -239,6 +239,9 @@ impl NetworkStack {
             room_bytes: loan.room_bytes as u32,
             ..Mailbox::default()
         };
+        if self.channels().is_unused_socket(id) {
+            mailbox.flags |= Mailbox::CLOSABLE;
+        }
         if let Some(bytes) = loan.unread.filter(|bytes| !bytes.is_empty()) {
             mailbox.unread_bytes = bytes.len() as u32;
             mailbox.start = self.put_in_inbox(table, &bytes);
@@ -325,7 +328,7 @@ impl Drop for NetworkStack {
 
 impl Table {
     fn add(&mut self, id: Source) -> Option<u32> {
-        if self.free.is_empty() && self.owners.len() + 1 < new_socket::OTHER as usize {
+        if self.free.is_empty() && self.owners.len() + 1 < new_socket::UNIX as usize {
             self.owners.push(None);
             self.free.push(self.owners.len() as u32);
         }

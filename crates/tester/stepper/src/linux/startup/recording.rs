@@ -16,6 +16,7 @@ use crate::host::view::Last;
 use crate::linux::kernel::Kernel;
 use crate::linux::kernel::arch::libc;
 use crate::linux::scheduler::switching::is_in_guest;
+use crate::linux::syscalls;
 use crate::shared::clock::{MONOTONIC, READS_MAX, REALTIME};
 
 pub(super) struct Recording {
@@ -106,6 +107,9 @@ impl Recording {
             }
         }
         self.replay.push(Event::Call);
+        if syscalls::has_price_of_stop(kernel, call) {
+            self.replay.push(Event::Stop);
+        }
         let is_repeatable = match question {
             Some(question) => self.note_question(kernel, call, question),
             None => self.note_other_call(kernel, call),
@@ -155,7 +159,7 @@ impl Recording {
                 call.number() != libc::SYS_getdents64
                     || self.note_question(kernel, call, Question::Listing(inode))
             }
-            libc::SYS_close => !is_stream,
+            libc::SYS_close => !is_stream && !kernel.descriptors.is_unused(call.process, call.fd()),
             libc::SYS_newfstatat => call.tracee.read(second, 1).is_ok_and(|it| it == [0]) && call.fd() >= 0,
             libc::SYS_mmap => fourth as c_int & libc::MAP_SHARED == 0,
             // `selectors` tries `epoll`, and `qsort` asks for the size of the memory.

@@ -6,6 +6,7 @@
 use crate::files::Ino;
 use crate::linux::kernel::Kernel;
 use crate::shared::clock::{MONOTONIC, READS_MAX, REALTIME, TICK_NS};
+use crate::shared::costs::Price;
 
 #[derive(Clone, Default)]
 pub(super) struct Replay {
@@ -24,6 +25,8 @@ pub(super) enum Event {
         calendar: u64,
     },
     Call,
+    /// The call has the price of a stop.
+    Stop,
     /// The call is `clock_gettime`.
     ClockCall(i32),
     /// The call reads one of the host's files.
@@ -39,7 +42,7 @@ impl Replay {
         self.events.iter().any(|it| matches!(it, Event::Access(other) if *other == inode))
     }
 
-    /// Whether the prelude would certainly end within the step, and before its calls count as polling.
+    /// Whether the prelude would certainly end within the step, and before its calls take time.
     pub(super) fn fits_in_step(&self, kernel: &Kernel) -> bool {
         let (mut readings, mut calls) = (0, kernel.shared.thread().file_calls.get());
         for event in &self.events {
@@ -49,7 +52,9 @@ impl Replay {
         }
         // Only the ticks of the readings that count nanoseconds can differ, and hundreds of those share one.
         let duration_ns_max = self.duration_ns + (2 + readings / 128) * TICK_NS;
+        let stops = self.events.iter().filter(|it| matches!(it, Event::Stop)).count() as u64;
         calls < crate::shared::idling::FREE_FILE_CALLS
+            && kernel.shared.has_room_for(stops, calls)
             && kernel.shared.clock.now() + duration_ns_max < kernel.shared.step_end_ns.get()
     }
 
@@ -66,6 +71,7 @@ impl Replay {
                     }
                 }
                 Event::Call => shared.count_call(),
+                Event::Stop => shared.charge_stop(Price::Stop),
                 Event::ClockCall(clock) => drop(shared.call_clock(clock)),
                 Event::Access(inode) => {
                     kernel.prepare_files();

@@ -14,6 +14,7 @@ use crate::linux::kernel::table::commands::{
 use crate::linux::kernel::threads::{Interest, Until};
 use crate::net::{DRAINED, State};
 use crate::shared::clock::SECOND_NS;
+use crate::shared::costs::Price;
 use crate::sys::Descriptor;
 
 impl Syscall<'_> {
@@ -52,6 +53,10 @@ impl Syscall<'_> {
 
     /// With `SO_LINGER`, the last `close` of a socket waits until its data has been acknowledged.
     pub(super) fn close(&mut self, fd: i32) -> Action {
+        if self.kernel.descriptors.is_unused(self.call.process, fd) {
+            self.kernel.shared.add_file_backlog(Price::Trivial);
+            return Action::Resume;
+        }
         self.kernel.shared.charge_file_call();
         if let Some(socket) = self.socket_of(fd).filter(|socket| Rc::strong_count(socket) == 2)
             && let Some(seconds @ 1..) = socket.linger_seconds()

@@ -20,6 +20,7 @@ use crate::linux::kernel::streams::Outlet;
 use crate::linux::kernel::test_starts::ANNOUNCEMENT_BYTES_MAX;
 use crate::linux::kernel::threads::{Interest, Until};
 use crate::shared::clock::TICK_NS;
+use crate::shared::costs::Price;
 use crate::sys::Descriptor;
 
 impl Syscall<'_> {
@@ -119,7 +120,11 @@ impl Syscall<'_> {
             return Ok(self.report(transfer.gather(usize::MAX)?));
         }
         self.kernel.shared.clock.spend(TICK_NS);
-        if metadata.is_file() { self.write_file(transfer, &file, &metadata) } else { Ok(Action::Pass) }
+        if metadata.is_file() {
+            return self.write_file(transfer, &file, &metadata);
+        }
+        self.kernel.shared.charge_stop(Price::Stop);
+        Ok(Action::Pass)
     }
 
     pub(super) fn record_output(&mut self, bytes: &[u8]) {

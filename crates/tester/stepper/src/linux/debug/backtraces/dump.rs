@@ -65,6 +65,7 @@ impl Dumper<'_> {
             // Go makes a call for each word, which would otherwise count as polling.
             for &slot in self.copy.kernel.tasks.keys() {
                 self.copy.kernel.shared.slot(slot).file_calls.set(0);
+                self.copy.kernel.shared.slot(slot).file_backlog_end_ns.set(0);
             }
             let step = self.copy.step(now_ns)?;
             writes += step.output.len();

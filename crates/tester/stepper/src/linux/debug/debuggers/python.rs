@@ -150,16 +150,21 @@ impl Debuggers {
             return Err(Errno::ALREADY);
         }
         let thread = threads.shared.thread();
-        let role = Role::Stopped { polls: thread.polls.get(), file_calls: thread.file_calls.get() };
+        let role = Role::Stopped {
+            polls: thread.polls.get(),
+            file_calls: thread.file_calls.get(),
+            file_backlog_end_ns: thread.file_backlog_end_ns.get(),
+        };
         self.roles.insert(threads.current, role);
         Ok(())
     }
 
     fn resume_thread(&mut self, threads: ThreadTable<'_>) {
-        if let Role::Stopped { polls, file_calls } = self.role(threads.current) {
+        if let Role::Stopped { polls, file_calls, file_backlog_end_ns } = self.role(threads.current) {
             self.roles.remove(&threads.current);
             threads.shared.thread().polls.set(polls);
             threads.shared.thread().file_calls.set(file_calls);
+            threads.shared.thread().file_backlog_end_ns.set(file_backlog_end_ns);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Repeats the calls with which the guest has created, configured, dialled and closed TCP sockets.
+//! Repeats the calls with which the guest has created, configured, dialled and closed sockets.
 
 use std::os::fd::RawFd;
 use std::rc::Rc;
@@ -8,19 +8,30 @@ use libc::c_int;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::kernel::Kernel;
 use crate::linux::kernel::network_stack::Target;
-use crate::linux::kernel::open_files::{File, Socket};
+use crate::linux::kernel::open_files::{Channel, File, Socket};
 use crate::net::Protocol;
 use crate::shared::clock::FOREVER_NS;
 use crate::shared::mailboxes::{Entry, is_routine_option};
 
 impl Kernel {
     pub(super) fn repeat_open(&mut self, tracee: Tracee, entry: Entry) -> Option<()> {
-        let [family @ (libc::AF_INET | libc::AF_INET6), kind] = self.integers_of(entry)? else { return None };
+        let [family, kind] = self.integers_of(entry)?;
         if !self.is_server || entry.file < 0 {
             return None;
         }
-        let socket = Socket::open(&self.net, family, Protocol::Tcp, kind).ok()?;
-        self.descriptors.set(tracee, entry.file, Some(File::Socket(Rc::new(socket))));
+        let file = match family {
+            libc::AF_INET | libc::AF_INET6 => {
+                File::Socket(Rc::new(Socket::open(&self.net, family, Protocol::Tcp, kind).ok()?))
+            }
+            libc::AF_UNIX => {
+                let id = self.net.channels().create_socket(libc::SOCK_STREAM);
+                let channel = Channel::hold(&self.net, id);
+                channel.change_mode(|mode| mode.is_nonblocking = kind & libc::SOCK_NONBLOCK != 0);
+                File::Channel(channel)
+            }
+            _ => return None,
+        };
+        self.descriptors.set(tracee, entry.file, Some(file));
         Some(())
     }
 
@@ -61,7 +72,9 @@ impl Kernel {
     }
 
     pub(super) fn repeat_close(&mut self, tracee: Tracee, file: RawFd) -> Option<()> {
-        self.descriptors.socket(tracee, file)?;
+        self.descriptors
+            .emulated(tracee, file)
+            .filter(|it| matches!(it, File::Socket(_) | File::Channel(_)))?;
         self.descriptors.set(tracee, file, None);
         self.forget_files(tracee, file as u32..=file as u32);
         Some(())

@@ -19,11 +19,11 @@ from sandbox import Limits, Run, Sandbox
 ON_LINUX = Limits(cpu_s=120, real_s=400)
 # Some suites are flaky on Linux too.
 FAILURES_MAX = 3
-# A run in ovid is cut off after so many allowances for each seed, and this time for explaining its failures.
+# A run in ovid is cut off after so many allowances for each run, and this time for explaining its failures.
 ALLOWANCES_MAX = 4
 EXPLAINING_S = 180
 # How much longer than its CPU time a run may take on a busy machine.
-LOAD_MAX = 8
+LOAD_MAX = 20
 VERDICTS = {0: "valid", 1: "INVALID", 2: "unknown", None: "cut off"}
 
 
@@ -91,7 +91,8 @@ def _test(sandbox: Sandbox, entry: Entry, linux: OnLinux, program: Path, seeds: 
         command = [str(program), "test", "--jobs", "1", "--store", str(folder / "store"), *flags]
         return sandbox.run([*command, "--", *entry.command], folder / log, limits, mark=b"seed ")
 
-    limit_s = ALLOWANCES_MAX * seeds * linux.allowance_s() + (EXPLAINING_S if seeds > 1 else 0)
+    # ovid repeats one of the seeds.
+    limit_s = ALLOWANCES_MAX * (seeds + 1) * linux.allowance_s() + (EXPLAINING_S if seeds > 1 else 0)
     limits = Limits(limit_s, LOAD_MAX * limit_s)
     path = folder / "report.json"
     run = test("ovid.log", "--seeds", str(seeds), "--json", str(path))

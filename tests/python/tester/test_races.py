@@ -23,6 +23,15 @@ threads = [threading.Thread(target=work) for _ in "ab"]
 [it.start() for it in threads], [it.join() for it in threads]
 raise SystemExit(1)
 """
+UPDATE = """import threading
+count = 0
+def work():
+    global count
+    for _ in range(5): count += 1
+threads = [threading.Thread(target=work) for _ in "ab"]
+[it.start() for it in threads], [it.join() for it in threads]
+raise SystemExit(count != 10)
+"""
 
 
 @unittest.skipUnless(platform.machine() == "x86_64", "threads are held only on x86-64")
@@ -79,6 +88,25 @@ class Races(InFolder):
         for seed in tiers.size((16, 30, 34), range(1, 40)):
             with self.subTest(seed):
                 self.assertIn("was held for 1.00 ms at steps.py", self.ovid("--seed", seed, *flags, status=1))
+
+    def test_a_python_without_the_gil_is_held_at_its_lines(self):
+        self.require("python3.14t")
+        self.put("update.py", UPDATE)
+        self.put("system.toml", '[test]\nonce = "python3.14t -S update.py"\n')
+        self.search("--shrink-limit", 600)
+        self.assertRegex(
+            self.text, r"Cause: a race between a thread at update\.py:5 and another at update\.py:5"
+        )
+
+    def test_an_interpreter_of_tail_calls_is_held_between_its_bytecodes(self):
+        self.require("cc")
+        source = CHECKOUT / "crates/tester/engine/tests/programs/races/tail_calls.c"
+        self.put("system.toml", '[test]\nonce = "./python | grep 200"\n')
+        for flags in ["-fpie", "-pie"], ["-fno-pie", "-no-pie"], ["-DPASSES_TABLE"]:
+            with self.subTest(flags):
+                build = ["cc", "-O2", "-pthread", "-rdynamic", *flags, "-o", "python", source]
+                subprocess.run(build, cwd=self.folder, check=True)
+                self.assertIn("Threads were held", self.search("--shrink-limit=0"))
 
     def test_a_lost_wakeup_needs_one_stall(self):
         self.require("go")

@@ -28,6 +28,7 @@ struct Elf {
     first_address: u64,
     exports: SortedMap<String, Range<u64>>,
     sections: SortedMap<String, Range<u64>>,
+    code_sections: Vec<Range<u64>>,
     executable: OnceCell<Option<Rc<Executable>>>,
 }
 
@@ -59,6 +60,11 @@ impl Loaded {
         self.in_process(self.elf.sections.get(name)?)
     }
 
+    /// An optimiser such as BOLT leaves some of the code outside `.text`.
+    pub(super) fn code_sections(&self) -> Vec<Range<u64>> {
+        self.elf.code_sections.iter().filter_map(|it| self.in_process(it)).collect()
+    }
+
     /// `None` unless it has functions of its own.
     pub(super) fn code(&self) -> Option<Mapped> {
         let file = self
@@ -86,6 +92,8 @@ impl Elf {
         };
         let strings = table(&parsed, ".dynstr");
         let symbols = parsed.dynamic_symbols().filter(|it| !it.is_undefined()).take(EXPORTS_MAX);
+        let code =
+            parsed.sections().filter(|it| it.kind() == object::SectionKind::Text).take(CODE_SECTIONS_MAX);
         Some(Rc::new(Self {
             file: Rc::clone(&file),
             identity,
@@ -97,12 +105,16 @@ impl Elf {
                 })
                 .collect(),
             sections: parsed.sections().filter_map(|it| entry(it.name(), it.address(), it.size())).collect(),
+            code_sections: code
+                .filter_map(|it| Some(it.address()..it.address().checked_add(it.size())?))
+                .collect(),
             executable: OnceCell::new(),
         }))
     }
 }
 
 const FILES_MAX: usize = 24;
+const CODE_SECTIONS_MAX: usize = 16;
 const EXPORTS_MAX: usize = 200_000;
 /// No longer name is ever looked up.
 const KEY_BYTES_MAX: usize = 48;

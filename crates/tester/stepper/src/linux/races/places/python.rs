@@ -1,22 +1,26 @@
-//! Finds the dispatch table of Python's interpreter, and the line that a thread executes.
+//! Finds the dispatch [`table`] of Python's interpreter, and the line that a thread executes.
 //!
 //! The layout of code objects changes with every version, so it is read from the members of their type.
+
+mod layout;
+mod table;
 
 use std::ops::Range;
 use std::rc::Rc;
 
 use libc::user_regs_struct;
-use ovid_sorted::{SortedMap, SortedSet};
+use ovid_sorted::SortedMap;
 
+use self::layout::Layout;
 use super::elf::Loaded;
-use super::{STUB_MEMORY, Table, describe, read_text, read_word};
+use super::{Table, describe, read_text, read_word};
 use crate::files::PAGE;
 use crate::host::tracee::Tracee;
 use crate::linux::races::visits::Visit;
 
 pub(super) struct Python {
     pub(super) table: Table,
-    /// The runtime's state, which contains the GIL.
+    /// The runtime's state, which contains the GIL. It is empty if the build has none.
     pub(super) gil: Range<u64>,
     code_type: u64,
     frame_type: u64,
@@ -24,8 +28,7 @@ pub(super) struct Python {
     members: SortedMap<String, u64>,
     /// Since 3.11, the bytecode follows a code object at this offset.
     bytecode_offset: Option<u64>,
-    /// The size of the header of an ASCII string.
-    text_offset: u64,
+    layout: Layout,
 }
 
 /// A code object of 3.11 or later. Another one that takes its address differs.
@@ -59,14 +62,15 @@ impl Code {
 
 /// What coverage needs.
 impl Python {
+    /// Whether all threads run the bytecode that follows a code object.
     pub(super) fn has_inline_bytecode(&self) -> bool {
-        self.bytecode_offset.is_some() && self.members.contains_key("co_flags")
+        self.bytecode_offset.is_some() && !self.layout.has_copies() && self.members.contains_key("co_flags")
     }
 
     /// Where a code object has its type and its flags, relative to its bytecode, and that type.
     pub(super) fn header_before_bytecode(&self) -> (i32, i32, u64) {
         let relative = |offset: u64| offset.wrapping_sub(self.bytecode_offset.unwrap_or(0)) as i32;
-        (relative(OB_TYPE), relative(self.members["co_flags"]), self.code_type)
+        (relative(self.layout.ob_type), relative(self.members["co_flags"]), self.code_type)
     }
 
     /// Whether a pointer is at an instruction with this opcode.
@@ -86,10 +90,10 @@ impl Python {
     fn code_with(&self, header: &[u8], Range { start: address, end: bytecode }: Range<u64>) -> Option<Code> {
         let word = |at: u64| Some(u64::from_le_bytes(*header.get(at as usize..)?.first_chunk()?));
         let member = |name: &str| word(*self.members.get(name)?);
-        (word(OB_TYPE)? == self.code_type).then_some(())?;
+        (word(self.layout.ob_type)? == self.code_type).then_some(())?;
         Some(Code {
             address,
-            bytecode: bytecode..bytecode + 2 * word(OB_SIZE)?.min(INSTRUCTIONS_MAX),
+            bytecode: bytecode..bytecode + 2 * word(self.layout.ob_size())?.min(INSTRUCTIONS_MAX),
             flags: member("co_flags")? as u32,
             first_line: member("co_firstlineno")? as u32,
             names: [member("co_name")?, member("co_filename")?],
@@ -104,8 +108,8 @@ impl Python {
     pub(super) fn nested(&self, tracee: Tracee, code: &Code) -> Vec<Code> {
         let find = || {
             let tuple = read_word(tracee, code.address, *self.members.get("co_consts")?)?;
-            let [_, kind, count] = tracee.read_words(tuple).ok()?;
-            let items = tuple.wrapping_add(read_word(tracee, kind, TP_BASICSIZE)?);
+            let [kind, count] = tracee.read_words(tuple.wrapping_add(self.layout.ob_type)).ok()?;
+            let items = tuple.wrapping_add(read_word(tracee, kind, self.layout.tp_basicsize())?);
             let items = tracee.read(items, 8 * count.min(INSTRUCTIONS_MAX) as usize).ok()?;
             let starts = items
                 .as_chunks()
@@ -139,15 +143,17 @@ impl Python {
     pub(super) fn of(tracee: Tracee, program: &Loaded) -> Option<Self> {
         let code_type = program.export("PyCode_Type")?.start;
         let frame_type = program.export("PyFrame_Type")?.start;
-        let version = program.export("Py_Version").and_then(|it| read_word(tracee, it.start, 0));
+        let (layout, runtime) = (Layout::of(tracee, program)?, program.export("_PyRuntime")?);
         Some(Self {
-            table: redirected_table(tracee).or_else(|| find_table(tracee, program))?,
-            gil: program.export("_PyRuntime")?,
+            table: table::find(tracee, program)?,
+            gil: if layout.is_free_threaded { 0..0 } else { runtime },
             code_type,
             frame_type,
-            members: members(tracee, code_type).chain(members(tracee, frame_type)).collect(),
-            bytecode_offset: version.and_then(|_| read_word(tracee, code_type, TP_BASICSIZE)),
-            text_offset: if version >= Some(0x030c_0000) { 40 } else { 48 },
+            members: members(tracee, layout, code_type).chain(members(tracee, layout, frame_type)).collect(),
+            bytecode_offset: (layout.version > 0)
+                .then(|| read_word(tracee, code_type, layout.tp_basicsize()))
+                .flatten(),
+            layout,
         })
     }
 
@@ -166,7 +172,14 @@ impl Python {
         let found = registers
             .into_iter()
             .find_map(|pointer| self.recall(tracee, known, pointer, opcode))
-            .or_else(|| candidates.find_map(|pointer| self.explore(tracee, known, pointer, opcode)));
+            .or_else(|| {
+                if !self.layout.has_copies() {
+                    return candidates.find_map(|pointer| self.explore(tracee, known, pointer, opcode));
+                }
+                let (code, offset) =
+                    self.position_in_copy(tracee, &candidates.collect::<Vec<_>>(), opcode)?;
+                self.learn(tracee, known, code, offset)
+            });
         let unknown = || Visit {
             place: "a line of Python".to_owned(),
             is_own: true,
@@ -195,6 +208,11 @@ impl Python {
             Some(start) => self.position_of_instruction(tracee, pointer, opcode, start)?,
             None => self.position_of_frame(tracee, pointer)?,
         };
+        self.learn(tracee, known, address, offset)
+    }
+
+    /// The visit at an offset in the bytecode of the code object at `address`.
+    fn learn(&self, tracee: Tracee, known: &mut Sources, address: u64, offset: u64) -> Option<Visit> {
         let first_line = || tracee.read_u32(address.wrapping_add(*self.members.get("co_firstlineno")?)).ok();
         let source = Source {
             file: self.text(tracee, address, "co_filename")?,
@@ -203,7 +221,8 @@ impl Python {
         };
         let visit = self.visit(&source, address, offset);
         let is_small = source.lines.as_ref().is_none_or(|it| it.1.len() as u64 <= RECALLED_BYTES_MAX);
-        if is_small && let Some(code) = self.code_starting_at(tracee, pointer.wrapping_sub(offset)) {
+        let bytecode = self.bytecode_offset.filter(|_| is_small).map(|start| address.wrapping_add(start));
+        if let Some(code) = bytecode.and_then(|it| self.code_starting_at(tracee, it)) {
             if known.0.len() == SOURCES_MAX {
                 known.0.clear();
             }
@@ -241,13 +260,34 @@ impl Python {
             let bytes = tracee.read(page, (end - page) as usize).ok()?;
             if let Some(word) = bytes.as_chunks().0.iter().rposition(|it| *it == self.code_type.to_le_bytes())
             {
-                let code = (page + 8 * word as u64).checked_sub(OB_TYPE)?;
+                let code = (page + 8 * word as u64).checked_sub(self.layout.ob_type)?;
                 let offset = (pointer - code).checked_sub(start)?;
-                return (offset / 2 < read_word(tracee, code, OB_SIZE)?).then_some((code, offset));
+                return (offset / 2 < read_word(tracee, code, self.layout.ob_size())?)
+                    .then_some((code, offset));
             }
             end = page;
         }
         None
+    }
+
+    /// The same if threads have copies of the bytecode. One of the pointers is then at the instruction, and
+    /// another at the frame, which begins with its code object. That ends with the array of all copies.
+    fn position_in_copy(&self, tracee: Tracee, pointers: &[u64], opcode: u8) -> Option<(u64, u64)> {
+        let array_offset = self.bytecode_offset?.checked_sub(8)?;
+        pointers.iter().find_map(|&frame| {
+            let code = read_word(tracee, frame, 0)? & !REFERENCE_TAGS;
+            let [kind, instructions] = tracee.read_words(code.wrapping_add(self.layout.ob_type)).ok()?;
+            let array = (kind == self.code_type).then(|| read_word(tracee, code, array_offset))??;
+            let count = read_word(tracee, array, 0)?.min(COPIES_MAX);
+            let copies = tracee.read(array.wrapping_add(8), 8 * count as usize).ok()?;
+            let offset_of = |&pointer: &u64| {
+                let mut offsets =
+                    copies.as_chunks().0.iter().map(|&it| pointer.wrapping_sub(u64::from_le_bytes(it)));
+                let offset = offsets.find(|it| it.is_multiple_of(2) && it / 2 < instructions)?;
+                (tracee.read(pointer, 1).ok()? == [opcode]).then_some(offset)
+            };
+            Some((code, pointers.iter().find_map(offset_of)?))
+        })
     }
 
     /// The same before 3.11, if `pointer` is at a frame.
@@ -280,54 +320,17 @@ impl Python {
 
     fn line_table(&self, tracee: Tracee, code: u64) -> Option<Vec<u8>> {
         let member = self.members.get("co_linetable").or(self.members.get("co_lnotab"))?;
-        let object = read_word(tracee, code, *member)?;
-        let length = read_word(tracee, object, OB_SIZE)?.min(INSTRUCTIONS_MAX);
-        tracee.read(object.wrapping_add(32), length as usize).ok()
+        self.layout.read_bytes(tracee, read_word(tracee, code, *member)?, INSTRUCTIONS_MAX)
     }
 
     fn text(&self, tracee: Tracee, code: u64, member: &str) -> Option<String> {
-        let object = read_word(tracee, code, *self.members.get(member)?)?;
-        let [_, _, length, _, state] = tracee.read_words(object).ok()?;
-        let width = (state >> 2 & 7).clamp(1, 4) as usize;
-        // Other strings than ASCII have two more words, or three before 3.12.
-        let header = if state & 64 == 0 { 2 * self.text_offset - 24 } else { self.text_offset };
-        let bytes = tracee.read(object.wrapping_add(header), length.min(1024) as usize * width).ok()?;
-        let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |sum, &byte| sum << 8 | u32::from(byte));
-        Some(bytes.chunks(width).filter_map(|it| char::from_u32(number(it))).collect())
+        self.layout.read_text(tracee, read_word(tracee, code, *self.members.get(member)?)?)
     }
 }
 
-/// The table, if it leads to the stubs of [`coverage`](super::coverage).
-fn redirected_table(tracee: Tracee) -> Option<Table> {
-    let address = read_word(tracee, STUB_MEMORY.start, 0)?;
-    Some((address, tracee.read_words(address).ok()?))
-}
-
-/// The table has 256 addresses of code. Many differ, and most are in the interpreter's main function, or in
-/// the part of it that the compiler has moved away as cold.
-fn find_table(tracee: Tracee, program: &Loaded) -> Option<Table> {
-    let (text, main) = (program.section(".text")?, program.export(INTERPRETER)?);
-    [".data.rel.ro", ".data", ".rodata"].iter().find_map(|name| {
-        let section = program.section(name)?;
-        let start = section.start.checked_next_multiple_of(32)?;
-        let bytes = tracee.read(start, section.end.checked_sub(start)?.min(1 << 24) as usize).ok()?;
-        let words = bytes.as_chunks().0;
-        // An array of this size is aligned to 16 bytes or more. Opcode 0 and the last ones are never
-        // executed.
-        let candidates = (0..words.len()).step_by(2).filter_map(|at| {
-            let entries: &[[u8; 8]; 256] = words[at..].first_chunk()?;
-            entries.iter().all(|&it| text.contains(&u64::from_le_bytes(it))).then_some(())?;
-            let entries = entries.map(u64::from_le_bytes);
-            let inside: SortedSet<_> = entries.iter().filter(|it| main.contains(it)).collect();
-            (inside.len() >= HANDLERS_MIN).then_some((inside.len(), (start + 8 * at as u64, entries)))
-        });
-        candidates.max_by_key(|(count, _)| *count).map(|(_, table)| table)
-    })
-}
-
 /// The names and offsets in a type's array of `PyMemberDef`.
-fn members(tracee: Tracee, kind: u64) -> impl Iterator<Item = (String, u64)> {
-    let array = read_word(tracee, kind, TP_MEMBERS).unwrap_or(0);
+fn members(tracee: Tracee, layout: Layout, kind: u64) -> impl Iterator<Item = (String, u64)> {
+    let array = read_word(tracee, kind, layout.tp_members()).unwrap_or(0);
     (0..64).map_while(move |index| {
         let [name, _, offset] = tracee.read_words(array.wrapping_add(40 * index)).ok()?;
         Some((read_text(tracee, name)?, offset))
@@ -360,11 +363,9 @@ pub(super) const NAME: &str = "Python";
 pub(super) const INTERPRETER: &str = "_PyEval_EvalFrameDefault";
 pub(super) const CO_OPTIMIZED: u8 = 1;
 const INSTRUCTIONS_MAX: u64 = 1 << 20;
-const OB_TYPE: u64 = 8;
-const OB_SIZE: u64 = 16;
-const TP_BASICSIZE: u64 = 32;
-const TP_MEMBERS: u64 = 240;
-const HANDLERS_MIN: usize = 60;
+/// The low bits of a reference in a frame.
+const REFERENCE_TAGS: u64 = 3;
+const COPIES_MAX: u64 = 8192;
 const CODE_PAGES_MAX: usize = 8;
 const RECALLED_BYTES_MAX: u64 = 8192;
 const SOURCES_MAX: usize = 2000;

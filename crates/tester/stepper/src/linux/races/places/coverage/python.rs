@@ -178,7 +178,7 @@ fn is_users(path: &str) -> bool {
 }
 
 pub(super) const UNKNOWN: &str = "A program's Python is not measured. It needs version 3.11 or later, an executable whose name begins with \
-     `python`, and a build that ovid recognises.";
+     `python`, and a build that ovid recognises and that has the GIL.";
 /// The first word has the address of the table.
 const IGNORES_MODULES: u64 = MEMORY.start + 8;
 const TRAPS: u64 = MEMORY.start + 16;

@@ -37,6 +37,7 @@ class Layers(unittest.TestCase):
             ("linux__kernel", "use super::syscalls::dispatch;"),
             ("linux__scheduler", "impl Kernel { fn pick(&mut self) {} }"),
             ("linux__scheduler", "struct A;\nimpl<'a> Deref for super::syscalls::Syscall<'a> {}"),
+            ("linux__races__gil", "fn hand_over(thread: &Thread) { thread.due_ns.set(0); }"),
         ]:
             with self.subTest(text):
                 done = check(**{name: text})

@@ -23,6 +23,7 @@ pub(super) mod area;
 mod bridges;
 mod cpu_info;
 pub(super) mod credentials;
+pub(super) mod delays;
 pub(super) mod descriptors;
 pub(super) mod environment;
 mod hash_seeds;

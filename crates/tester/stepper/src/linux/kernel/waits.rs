@@ -110,7 +110,8 @@ impl Kernel {
                     let after_turn = (self.shared.turns.get() != parked.turns).then_some(parked.earliest_ns);
                     after_turn.into_iter().chain(parked.deadline_ns).min().unwrap_or(NEVER)
                 }
-                _ => continue,
+                State::Vforked(_) | State::Attached(..) => NEVER,
+                State::Free | State::Syncing(_) => continue,
             });
         }
         self.progress.is_any_parked = is_any_parked;

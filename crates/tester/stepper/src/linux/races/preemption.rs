@@ -59,9 +59,9 @@ use super::visits::{Provocation, Trap, Visit};
 use crate::host::call::Call;
 use crate::host::tracee::Tracee;
 use crate::linux::kernel::arch;
+use crate::linux::kernel::delays::Delay;
 use crate::linux::kernel::descriptors::Descriptors;
 use crate::linux::kernel::threads::ThreadTable;
-use crate::shared::Phase;
 use crate::shared::random::Random;
 use crate::{Hold, Preemption, Step};
 
@@ -122,6 +122,8 @@ impl Verdict {
 struct Held {
     number: u64,
     during_ns: Range<u64>,
+    /// `None` while the thread runs on in order to give up the GIL.
+    delay: Option<Delay>,
     visit: Visit,
     kind: Kind,
     gil: Option<Handover>,
@@ -233,7 +235,8 @@ impl Holds {
         is_signalled: bool,
     ) -> bool {
         let update = self.held.get(&slot).and_then(|held| held.visit.update.clone());
-        if self.held.get(&slot).is_some_and(|held| held.gil == Some(Handover::Requested)) {
+        if let Some(held) = self.held.get_mut(&slot).filter(|held| held.gil == Some(Handover::Requested)) {
+            held.delay = None;
             return false;
         }
         let (tracee, was_held) = (threads[slot].tracee, self.is_held(slot));
@@ -328,7 +331,7 @@ impl Holds {
             && (self.holds_at_unlock(threads, call, result)
                 || self.ambushes_after(threads, descriptors, call, result));
         if is_held {
-            threads.shared.end_turn(Phase::RETURNING, result, threads.shared.thread().due_ns.get());
+            Delay::follow_call(threads, result);
         }
         is_held
     }
@@ -417,7 +420,7 @@ impl Holds {
     fn begin_hold(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) -> &mut Held {
         let (slot, now_ns) = (threads.current, threads.now_ns());
         assert!(!self.is_held(slot), "a thread has one hold at a time");
-        threads.shared.end_turn(Phase::READY, 0, now_ns + duration_ns);
+        let delay = Delay::begin(threads, now_ns + duration_ns);
         self.contended.remove(&threads[slot].id);
         if let Some(places) = self.places.get_mut(&threads[slot].process) {
             places.keep(threads[slot].tracee);
@@ -434,6 +437,7 @@ impl Holds {
         let held = Held {
             number: self.count,
             during_ns: now_ns..now_ns + duration_ns,
+            delay: Some(delay),
             kind: Kind::Timed,
             gil: (!visit.gil.is_empty()).then_some(Handover::Awaited(timeouts)),
             visit,
@@ -445,15 +449,12 @@ impl Holds {
 
     /// Lets the thread continue after a delay, and gives back the time that it has not used.
     fn shorten_hold(&mut self, threads: ThreadTable<'_>, slot: usize, delay_ns: u64) {
-        let during_ns = &mut self.held.get_mut(&slot).expect("the thread is held").during_ns;
+        let Held { during_ns, delay, .. } = self.held.get_mut(&slot).expect("the thread is held");
         let old_end_ns = during_ns.end;
         during_ns.end = old_end_ns.min(threads.now_ns() + delay_ns);
         self.repaid_ns = self.repaid_ns.saturating_sub((old_end_ns - during_ns.end) * TIME_SHARE);
-        let thread = threads.shared.slot(slot);
-        // A thread that has given up the GIL may wait for something else by now.
-        if thread.due_ns.get() == old_end_ns && matches!(thread.phase.get(), Phase::READY | Phase::RETURNING)
-        {
-            thread.due_ns.set(during_ns.end);
+        if let Some(delay) = delay {
+            delay.shorten(threads, during_ns.end);
         }
         if delay_ns == 0 {
             self.end_hold(threads, slot);

@@ -9,11 +9,11 @@ use super::delays::Situation;
 use super::suites::until_other_ns;
 use crate::host::call::Call;
 use crate::linux::kernel::arch::libc;
+use crate::linux::kernel::delays::Delay;
 use crate::linux::kernel::descriptors::Descriptors;
 use crate::linux::kernel::table;
 use crate::linux::kernel::threads::ThreadTable;
 use crate::linux::races::visits::Visit;
-use crate::shared::Phase;
 
 #[derive(Clone, Default)]
 pub(super) struct Calls {
@@ -67,7 +67,7 @@ impl Holds {
             self.delay_call(threads, visit)
         };
         if is_held {
-            threads.shared.end_turn(Phase::ENTERING, 0, threads.shared.thread().due_ns.get());
+            Delay::precede_call(threads);
         }
         is_held
     }

@@ -1,6 +1,7 @@
 //! Makes a held Python thread give up the interpreter's lock, by the interpreter's own protocol.
 
-use super::Holds;
+use super::{Held, Holds};
+use crate::linux::kernel::delays::{self, Delay};
 use crate::linux::kernel::threads::ThreadTable;
 use crate::linux::races::visits::Visit;
 use crate::shared::Phase;
@@ -19,43 +20,51 @@ impl Holds {
     /// Advances the handover of a GIL before a thread is chosen.
     pub(crate) fn hand_over_gil(&mut self, threads: ThreadTable<'_>) {
         // A rival that has to wait for the thread at a point keeps the GIL until that hold is over.
-        let with_gil = self.held.iter().filter(|(_, held)| held.gil.is_some());
+        let with_gil = self.held.iter_mut().filter(|(_, held)| held.gil.is_some());
         let Some((&slot, held)) = with_gil.min_by_key(|(_, held)| held.number) else { return };
         let now_ns = threads.now_ns();
         let thread = threads.shared.slot(slot);
-        let next = match (held.gil, gil_waiter(threads, slot, &held.visit)) {
+        match (held.gil, gil_waiter(threads, slot, &held.visit)) {
             _ if now_ns >= held.during_ns.end => {
                 self.end_hold(threads, slot);
-                return self.hand_over_gil(threads);
+                self.hand_over_gil(threads);
             }
             (Some(Handover::Requested), _) => {
                 let has_switched = held.visit.gil.contains(&thread.futex.get().address);
                 if thread.phase.get() == Phase::RETURNING && has_switched {
-                    thread.due_ns.set(held.during_ns.end);
+                    held.delay_again(threads, slot);
                 }
-                return;
             }
             (Some(Handover::Awaited(left)), Some(waiter)) if threads.shared.next_due() > now_ns => {
-                threads.shared.slot(if left == 0 { slot } else { waiter }).due_ns.set(0);
-                left.checked_sub(1).map_or(Handover::Requested, Handover::Awaited)
+                if left > 0 {
+                    delays::expire_switch_interval(threads, waiter);
+                } else if let Some(delay) = held.delay {
+                    delay.shorten(threads, 0);
+                }
+                held.gil = Some(left.checked_sub(1).map_or(Handover::Requested, Handover::Awaited));
             }
-            _ => return,
-        };
-        self.held.get_mut(&slot).expect("it was just found").gil = Some(next);
+            _ => {}
+        }
     }
 
     /// Stops the thread in `slot` again if the running thread's `visit` shows that it has given up the GIL.
     /// It may have lost its turn before it could wait for the GIL, and would then never have to.
-    pub(super) fn continue_hold(&self, threads: ThreadTable<'_>, slot: usize, visit: &Visit) {
-        let thread = threads.shared.slot(slot);
-        if let Some(held) = self.held.get(&slot)
+    pub(super) fn continue_hold(&mut self, threads: ThreadTable<'_>, slot: usize, visit: &Visit) {
+        if let Some(held) = self.held.get_mut(&slot)
             && held.gil == Some(Handover::Requested)
             && !visit.gil.is_empty()
             && threads[slot].process == threads.running().process
-            && matches!(thread.phase.get(), Phase::READY | Phase::ENTERING | Phase::RETURNING)
         {
-            thread.due_ns.set(thread.due_ns.get().max(held.during_ns.end));
+            held.delay_again(threads, slot);
         }
+    }
+}
+
+impl Held {
+    /// Continues the hold of a thread that has run on.
+    fn delay_again(&mut self, threads: ThreadTable<'_>, slot: usize) {
+        let added = Delay::add(threads, slot, self.during_ns.end);
+        self.delay = self.delay.or(added);
     }
 }
 

@@ -11,9 +11,9 @@ SOUND = "    def test_sound(self):\n        pass\n"
 # Only the machine has a server on this port.
 OUTSIDE = "    def test_outside(self):\n        socket.create_connection(('127.0.0.1', {})).close()\n"
 WRITER = "    def test_writer(self):\n        open('written', 'w').close()\n"
-URGENT = """    def test_urgent(self):
-        with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as link:
-            link.send(b"!", socket.MSG_OOB)
+MULTICAST = """    def test_multicast(self):
+        with socket.socket(type=socket.SOCK_DGRAM) as member:
+            member.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, bytes([239, 1, 2, 3, 127, 0, 0, 1]))
 """
 HANGING = """    def test_hanging(self):
         threading.Thread(target=sleep_forever).start()
@@ -100,19 +100,19 @@ class Verdicts(WithSuite):
         self.assertEqual(report["not_flaky"], [{"name": "A.b", "linux": "failed"}])
 
     def test_a_refused_call_does_not_end_the_search(self):
-        self.suite(URGENT, SOUND)
+        self.suite(MULTICAST, SOUND)
         report = self.search("--", *UNITTEST, status=2, seeds=3)
         self.assertEqual(len(report["seeds"]), 3)
         self.assertEqual(
-            verdicts(report), {"test_t.T.test_urgent": "unknown", "test_t.T.test_sound": "passed"}
+            verdicts(report), {"test_t.T.test_multicast": "unknown", "test_t.T.test_sound": "passed"}
         )
 
     def test_a_refused_call_excuses_only_the_test_that_makes_it(self):
-        self.suite(BROKEN, URGENT, WRONG)
+        self.suite(BROKEN, MULTICAST, WRONG)
         found = verdicts(self.search("--", *UNITTEST, status=1))
-        names = [f"test_t.T.test_{name}" for name in ("broken", "urgent", "wrong")]
+        names = [f"test_t.T.test_{name}" for name in ("broken", "multicast", "wrong")]
         self.assertEqual([found[name] for name in names], ["failed", "unknown", "failed"])
-        self.assertIn("urgent TCP data", self.text)
+        self.assertIn("joins a multicast group", self.text)
 
     def test_a_missing_call_excuses_only_a_test_that_names_its_error(self):
         openat2 = """    def test_missing(self):
@@ -125,7 +125,9 @@ class Verdicts(WithSuite):
         self.assertEqual(found, {"test_t.T.test_missing": "unknown", "test_t.T.test_wrong": "failed"})
 
     def test_a_refused_call_in_an_import_excuses_all_later_tests(self):
-        self.suite(WRONG, URGENT.replace("test_urgent", "send"), "try: T().send()\nexcept OSError: pass\n")
+        self.suite(
+            WRONG, MULTICAST.replace("test_multicast", "send"), "try: T().send()\nexcept OSError: pass\n"
+        )
         self.assertEqual(verdicts(self.search("--", *UNITTEST, status=2)), {"test_t.T.test_wrong": "unknown"})
 
     def test_go_has_the_same_rule_and_a_note_on_blocked_goroutines(self):

@@ -1,10 +1,10 @@
 //! The sockets of all hosts, and the packets between them. It does no I/O except for the record.
 //!
 //! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and
-//! [`timeouts`] has its timers. [`udp`] carries datagrams, and [`dns`] answers those that ask for a name.
-//! [`subnets`] keeps the hosts of different networks apart, and [`neighbours`] handles vacant addresses.
-//! [`parking`] delays packets until further notice, and [`misses`] lists the attempts that have failed.
-//! [`sidecars`] share the addresses and ports of another host.
+//! [`timeouts`] has its timers and [`urgent`] its urgent data. [`udp`] carries datagrams, and [`dns`] answers
+//! those that ask for a name. [`subnets`] keeps the hosts of different networks apart, and [`neighbours`]
+//! handles vacant addresses. [`parking`] delays packets until further notice, and [`misses`] lists the
+//! attempts that have failed. [`sidecars`] share the addresses and ports of another host.
 //!
 //! An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the call that
 //! sends it. Any other waits for the end of the step, and then takes its link.
@@ -30,6 +30,7 @@ mod tcp;
 mod tests;
 mod timeouts;
 mod udp;
+mod urgent;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

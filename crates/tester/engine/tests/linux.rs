@@ -132,6 +132,11 @@ fn random_calls_on_sockets_give_the_results_of_linux() {
 }
 
 #[test]
+fn random_calls_with_urgent_data_give_the_results_of_linux() {
+    assert_agrees(&["calls.py", "10000", tiers::size("40", "1000")], 1);
+}
+
+#[test]
 fn random_calls_on_channels_give_the_results_of_linux() {
     let count = tiers::size("105", "1400");
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();

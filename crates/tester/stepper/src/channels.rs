@@ -17,6 +17,7 @@ pub(crate) mod messages;
 pub(crate) mod parcels;
 mod pipes;
 pub(crate) mod sockets;
+mod urgent;
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -103,11 +104,13 @@ pub(crate) enum News {
     Closed,
 }
 
-/// The `si_code` of a SIGIO.
+/// Why a channel signals its owner. It is the `si_code` of a SIGIO.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
     Input = 1,
     Room = 2,
+    /// It raises SIGURG instead.
+    Urgent = 5,
     Hangup = 6,
 }
 
@@ -406,9 +409,10 @@ impl Channels {
         self.tell(id, News::Changed(0));
     }
 
-    /// Sends SIGIO, if the channel asks for it.
+    /// Sends SIGIO or SIGURG, if the channel asks for it.
     fn signal(&mut self, id: Id, cause: Cause) {
-        if let mode @ Mode { async_number: Some(_), owner: Some((program, _)), .. } = self.mode(id)
+        if let mode @ Mode { owner: Some((program, _)), .. } = self.mode(id)
+            && (mode.async_number.is_some() || cause == Cause::Urgent)
             && let Some(inbox) = self.inboxes.get_mut(&program)
         {
             inbox.signals.push((id, cause), (mode, cause));

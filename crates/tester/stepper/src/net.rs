@@ -27,6 +27,10 @@ pub trait Network {
     fn shut_down(&self, socket: SocketId, reads: bool, writes: bool) -> Result<(), Errno>;
     /// Returns how many of the bytes were taken.
     fn send(&self, socket: SocketId, bytes: &[u8], to: Option<SocketAddr>) -> Result<usize, Errno>;
+    /// The same on a TCP socket with `MSG_OOB`. The last byte that is taken is urgent.
+    fn send_urgent(&self, socket: SocketId, bytes: &[u8]) -> Result<usize, Errno>;
+    /// As `recv(2)` on a TCP socket with `MSG_OOB`.
+    fn receive_urgent(&self, socket: SocketId, peeks: bool) -> Result<u8, Errno>;
     /// Sends on a UDP socket, with more choices than [`Network::send`] has.
     fn send_datagram(&self, socket: SocketId, bytes: &[u8], dispatch: Dispatch) -> Result<usize, Errno>;
     /// Takes the oldest entry of the error queue: the beginning of a datagram that a closed port has refused.
@@ -165,6 +169,7 @@ pub enum Setting {
     SendBuffer(usize),
     ReceiveBuffer(usize),
     ReceiveLowWater(usize),
+    UrgentInline(bool),
     KeepAlive(bool),
     KeepAliveIdle(Duration),
     KeepAliveInterval(Duration),
@@ -206,6 +211,8 @@ pub struct Status {
     pub peer: Option<SocketAddr>,
     /// For UDP, the size of the next datagram.
     pub unread_bytes: usize,
+    /// How many unread bytes precede the urgent one, until a read has passed that.
+    pub mark: Option<usize>,
     pub unacknowledged_bytes: usize,
     /// How many bytes a send would take.
     pub room_bytes: usize,
@@ -213,6 +220,8 @@ pub struct Status {
 
 /// `POLLIN` and `POLLRDNORM`.
 pub const READABLE: i16 = 0x41;
+/// `POLLPRI`.
+pub const URGENT: i16 = 0x2;
 /// `POLLOUT` and `POLLWRNORM`.
 pub const WRITABLE: i16 = 0x104;
 /// `POLLERR`.
@@ -225,6 +234,8 @@ pub const READ_HANGUP: i16 = 0x2000;
 pub const DRAINED: i16 = 0x4000;
 /// Not an event of Linux: the next call on a UDP socket fails. [`ERROR`] also holds for its error queue.
 pub const FAILED: i16 = 0x1000;
+/// Not an event of Linux, and only in a wake: an urgent byte has arrived, which raises SIGURG.
+pub const MARKED: i16 = 0x800;
 
 /// The default of `TCP_KEEPIDLE`.
 pub const KEEPALIVE_IDLE_SECONDS: u32 = 7200;

@@ -9,7 +9,7 @@ use ovid_stepper::net::{
 };
 
 use super::Network;
-use super::socket::{Owner, Socket};
+use super::socket::{Owner, Socket, Urgency};
 
 pub(crate) struct Interface {
     network: Rc<RefCell<Network>>,
@@ -98,10 +98,18 @@ impl net::Network for Interface {
     fn send(&self, id: SocketId, bytes: &[u8], to: Option<SocketAddr>) -> Result<usize, Errno> {
         let (is_stream, mut network) = (self.is_stream(id), self.network.borrow_mut());
         if is_stream {
-            network.send_to_stream(id, bytes)
+            network.send_to_stream(id, bytes, Urgency::Ordinary)
         } else {
             network.send_datagram(id, bytes, Dispatch { to, ..Dispatch::default() })
         }
+    }
+
+    fn send_urgent(&self, id: SocketId, bytes: &[u8]) -> Result<usize, Errno> {
+        self.network.borrow_mut().send_to_stream(id, bytes, Urgency::LastByte)
+    }
+
+    fn receive_urgent(&self, id: SocketId, peeks: bool) -> Result<u8, Errno> {
+        self.network.borrow_mut().socket(id).receive_urgent(peeks)
     }
 
     fn send_datagram(&self, id: SocketId, bytes: &[u8], dispatch: Dispatch) -> Result<usize, Errno> {
@@ -153,11 +161,11 @@ impl net::Network for Interface {
 
     fn status(&self, id: SocketId) -> Status {
         let network = self.network.borrow();
-        let &Socket { protocol, is_v6, state, local, peer, ref received, ref datagrams, .. } =
-            &network.sockets[&id];
-        let unread_bytes = datagrams.front().map_or(received.len(), |(bytes, _)| bytes.len());
+        let socket @ &Socket { protocol, is_v6, state, local, peer, .. } = &network.sockets[&id];
+        let unread_bytes = socket.datagrams.front().map_or(socket.unread_bytes(), |(bytes, _)| bytes.len());
+        let mark = socket.mark.map(|mark| mark.offset);
         let (unacknowledged_bytes, room_bytes) = (network.unacknowledged(id), network.room(id));
-        Status { protocol, is_v6, state, local, peer, unread_bytes, unacknowledged_bytes, room_bytes }
+        Status { protocol, is_v6, state, local, peer, unread_bytes, mark, unacknowledged_bytes, room_bytes }
     }
 
     fn loan(&self, id: SocketId) -> Option<Loan> {

@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 use ovid_stepper::net::SocketId;
 
 use super::retraction::Sent;
-use super::socket::{Owner, Pipe, Segment};
+use super::socket::{Owner, Pipe, Segment, Urgency};
 use super::{Network, Outgoing, Timer};
 use crate::links::SPLIT_GAP;
 
@@ -29,10 +29,13 @@ impl Network {
             return self.deliver(id, segment);
         }
         let (is_first, pipe) = (socket.pipe.outgoing.is_empty(), &mut socket.pipe);
-        let is_data = matches!(segment, Segment::Data(_));
-        pipe.bytes += if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
+        let is_data = matches!(segment, Segment::Data(..));
+        pipe.bytes += if let Segment::Data(bytes, _) = &segment { bytes.len() } else { 0 };
         match (pipe.outgoing.last_mut(), segment) {
-            (Some(Segment::Data(earlier)), Segment::Data(bytes)) => earlier.extend(bytes),
+            (Some(Segment::Data(earlier, ending @ Urgency::Ordinary)), Segment::Data(bytes, urgency)) => {
+                earlier.extend(bytes);
+                *ending = urgency;
+            }
             (_, segment) => pipe.outgoing.push(segment),
         }
         let is_latest = matches!(self.outbox.last(), Some(Outgoing::Segments(last)) if *last == id);
@@ -46,7 +49,7 @@ impl Network {
         if ends.0 == ends.1 {
             return self.collect(id);
         }
-        let is_reply = socket.listener.is_some() && segments.iter().any(|it| matches!(it, Segment::Data(_)));
+        let is_reply = socket.listener.is_some() && segments.iter().any(|it| matches!(it, Segment::Data(..)));
         if let Some(other) = socket.other.filter(|_| is_reply && self.hosts[&ends.0].lost_replies > 0) {
             self.host(ends.0).lost_replies -= 1;
             self.reset_by_fault(id);
@@ -54,7 +57,7 @@ impl Network {
         }
         let arrival = self.link(ends).carry(now);
         for segment in segments {
-            if let Segment::Data(bytes) = &segment {
+            if let Segment::Data(bytes, _) = &segment {
                 self.count(ends, bytes);
                 self.last_sent.push((ends, Sent::Segment(id)));
                 self.note_stream(id, "write", format_args!(r#""size":{}"#, bytes.len()), Some(bytes));
@@ -118,7 +121,8 @@ impl Network {
     pub(super) fn deliver_parked(&mut self, id: SocketId) {
         let mut needs_answer = false;
         while let Some(segment) = self.socket(id).pipe.parked.pop_front() {
-            self.socket(id).pipe.bytes -= if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
+            self.socket(id).pipe.bytes -=
+                if let Segment::Data(bytes, _) = &segment { bytes.len() } else { 0 };
             needs_answer |= !matches!(segment, Segment::Ack | Segment::Reset);
             self.deliver(id, segment);
         }
@@ -167,9 +171,9 @@ impl Network {
     pub(super) fn drop_second_half(&mut self, id: SocketId) {
         self.leave_wire(id, Time::from_nanos(u64::MAX));
         let pipe = &mut self.socket(id).pipe;
-        let last = pipe.held.iter().rposition(|(_, segment)| matches!(segment, Segment::Data(_)));
+        let last = pipe.held.iter().rposition(|(_, segment)| matches!(segment, Segment::Data(..)));
         if std::mem::take(&mut pipe.ends_with_half)
-            && let Some((_, Segment::Data(bytes))) = last.and_then(|place| pipe.held.remove(place))
+            && let Some((_, Segment::Data(bytes, _))) = last.and_then(|place| pipe.held.remove(place))
         {
             pipe.bytes -= bytes.len();
         }
@@ -217,13 +221,14 @@ impl Network {
                     due = due.max(link.accept_at);
                     link.accept_at = due;
                 }
-                Segment::Data(bytes) => {
+                Segment::Data(bytes, urgency) => {
                     due = link.due(arrival);
-                    second_half = link.split(bytes.len()).map(|at| Segment::Data(bytes.split_off(at)));
+                    let rest = link.split(bytes.len()).map(|at| bytes.split_off(at));
+                    second_half = rest.map(|rest| Segment::Data(rest, std::mem::take(urgency)));
                 }
                 _ => {}
             }
-            if matches!(segment, Segment::Data(_)) {
+            if matches!(segment, Segment::Data(..)) {
                 self.socket(id).pipe.ends_with_half = second_half.is_some();
             }
             for (due, segment) in

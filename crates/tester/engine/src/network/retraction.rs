@@ -39,8 +39,8 @@ impl Network {
     /// The end of the connection stays on the wire, since the crash would send one too.
     fn retract_segment(&mut self, id: SocketId) {
         let Some(pipe) = self.sockets.get_mut(&id).map(|it| &mut it.pipe) else { return };
-        let last = pipe.on_wire.iter().rposition(|(_, segment)| matches!(segment, Segment::Data(_)));
-        if let Some((_, Segment::Data(bytes))) = last.and_then(|place| pipe.on_wire.remove(place)) {
+        let last = pipe.on_wire.iter().rposition(|(_, segment)| matches!(segment, Segment::Data(..)));
+        if let Some((_, Segment::Data(bytes, _))) = last.and_then(|place| pipe.on_wire.remove(place)) {
             pipe.bytes -= bytes.len();
         }
     }

@@ -40,6 +40,7 @@ pub(super) struct Socket {
     pub(super) pipe: Pipe,
     pub(super) timeouts: Timeouts,
     pub(super) received: VecDeque<u8>,
+    pub(super) mark: Option<Mark>,
     pub(super) has_received_fin: bool,
     /// Whether a writer is waiting for room.
     pub(super) is_congested: bool,
@@ -87,6 +88,7 @@ pub(super) struct Options {
     pub(super) send_bytes_max: usize,
     pub(super) receive_bytes_max: usize,
     pub(super) receive_bytes_min: usize,
+    pub(super) has_urgent_inline: bool,
     pub(super) keeps_alive: bool,
     pub(super) keepalive_idle: Duration,
     pub(super) keepalive_interval: Duration,
@@ -119,9 +121,24 @@ pub(super) struct Pipe {
 pub(super) enum Segment {
     SynAck,
     Ack,
-    Data(Vec<u8>),
+    Data(Vec<u8>, Urgency),
     Fin,
     Reset,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Urgency {
+    #[default]
+    Ordinary,
+    LastByte,
+}
+
+/// The place of the [urgent](super::urgent) byte among the received ones.
+#[derive(Clone, Copy)]
+pub(super) struct Mark {
+    pub(super) offset: usize,
+    /// Whether the program has read it with `MSG_OOB`.
+    pub(super) is_taken: bool,
 }
 
 /// The state of the [timers](super::timeouts) of one end.
@@ -163,6 +180,7 @@ impl Socket {
             send_bytes_max: 4 << 20,
             receive_bytes_max: if protocol == Protocol::Tcp { 2 << 20 } else { 212_992 },
             receive_bytes_min: 1,
+            has_urgent_inline: false,
             keeps_alive: false,
             keepalive_idle: Duration::from_secs(net::KEEPALIVE_IDLE_SECONDS.into()),
             keepalive_interval: Duration::from_secs(net::KEEPALIVE_INTERVAL_SECONDS.into()),
@@ -193,6 +211,7 @@ impl Socket {
             pipe: Pipe::default(),
             timeouts: Timeouts::default(),
             received: VecDeque::new(),
+            mark: None,
             has_received_fin: false,
             is_congested: false,
             expires_at: Time::ZERO,
@@ -255,6 +274,7 @@ impl Options {
             Setting::ReceiveLowWater(bytes) => {
                 self.receive_bytes_min = bytes.clamp(1, self.receive_bytes_max / 2);
             }
+            Setting::UrgentInline(is_on) => self.has_urgent_inline = is_on,
             Setting::KeepAlive(is_on) => self.keeps_alive = is_on,
             Setting::KeepAliveIdle(idle) => self.keepalive_idle = idle,
             Setting::KeepAliveInterval(interval) => self.keepalive_interval = interval,

@@ -11,10 +11,10 @@ use ovid_stepper::net::State::{
     TimeWait,
 };
 use ovid_stepper::net::{
-    DRAINED, ERROR, Errno, HANGUP, Loan, Protocol, READ_HANGUP, READABLE, SocketId, WRITABLE,
+    DRAINED, ERROR, Errno, HANGUP, Loan, MARKED, Protocol, READ_HANGUP, READABLE, SocketId, URGENT, WRITABLE,
 };
 
-use super::socket::{Owner, Phase, Pipe, Segment, Socket};
+use super::socket::{Owner, Phase, Pipe, Segment, Socket, Urgency};
 use super::timeouts::RTO_MAX;
 use super::{Network, Outgoing, Timer};
 use crate::links::Cut;
@@ -106,6 +106,7 @@ impl Network {
         let socket = self.socket(id);
         (socket.owner, socket.is_read_shut, socket.is_write_shut) = (Owner::Nobody, true, true);
         let has_unread = !std::mem::take(&mut socket.received).is_empty();
+        socket.mark = None;
         match socket.state {
             Listen => self.stop_listening(id),
             SynSent => self.set_closed(id),
@@ -130,7 +131,7 @@ impl Network {
             socket.owner = Owner::Nobody;
         }
         let excess_bytes = socket.excess_bytes();
-        socket.received.clear();
+        socket.truncate_received(0);
         if let Some(other) = socket.other {
             self.socket(other).pipe.unconfirmed_bytes += excess_bytes;
         }
@@ -138,7 +139,12 @@ impl Network {
         self.release_port(id);
     }
 
-    pub(super) fn send_to_stream(&mut self, id: SocketId, bytes: &[u8]) -> Result<usize, Errno> {
+    pub(super) fn send_to_stream(
+        &mut self,
+        id: SocketId,
+        bytes: &[u8],
+        urgency: Urgency,
+    ) -> Result<usize, Errno> {
         let (room, socket) = (self.room(id), self.socket(id));
         match (socket.error.take(), socket.state) {
             (Some(error), _) => return Err(error),
@@ -148,7 +154,7 @@ impl Network {
         }
         let count = bytes.len().min(room);
         if count > 0 {
-            self.transmit(id, Segment::Data(bytes[..count].to_vec()));
+            self.transmit(id, Segment::Data(bytes[..count].to_vec(), urgency));
         }
         self.socket(id).is_congested |= !self.is_writable(id);
         if count == 0 && !bytes.is_empty() { Err(Errno::AGAIN) } else { Ok(count) }
@@ -163,28 +169,40 @@ impl Network {
         let socket = self.socket(id);
         if socket.state == Listen {
             return Err(Errno::NOTCONN);
-        } else if socket.received.is_empty() && !socket.has_received_fin {
+        }
+        let readable = socket.readable();
+        let taken = readable.start..readable.end.min(readable.start.saturating_add(capacity));
+        let (front, back) = socket.received.as_slices();
+        let in_front = taken.start.min(front.len())..taken.end.min(front.len());
+        let in_back = taken.start.saturating_sub(front.len())..taken.end.saturating_sub(front.len());
+        let bytes = [&front[in_front], &back[in_back]].concat();
+        // Even a read that finds nothing else passes the urgent byte.
+        if !peeks && capacity > 0 && taken.end > 0 {
+            self.consume_received(id, taken.end);
+        }
+        let socket = self.socket(id);
+        if readable.is_empty() && !socket.has_received_fin && (capacity > 0 || socket.received.is_empty()) {
             socket.error.take().map_or(Ok(()), Err)?;
             if !socket.is_read_shut {
                 return Err(if socket.is_closed() { Errno::NOTCONN } else { Errno::AGAIN });
             }
         }
-        let ((front, back), count) = (socket.received.as_slices(), capacity.min(socket.received.len()));
-        let bytes = [&front[..count.min(front.len())], &back[..count.saturating_sub(front.len())]].concat();
-        if !peeks {
-            let was_full = socket.is_full();
-            socket.received.drain(..count);
-            if socket.received.is_empty() {
-                socket.received.shrink_to(IDLE_BUFFER_BYTES);
-            }
-            if let Some(other) = socket.other {
-                if was_full {
-                    self.update_window(id);
-                }
-                self.offer_room(other);
-            }
-        }
         Ok(bytes)
+    }
+
+    fn consume_received(&mut self, id: SocketId, count: usize) {
+        let socket = self.socket(id);
+        let was_full = socket.is_full();
+        socket.consume(count);
+        if socket.received.is_empty() {
+            socket.received.shrink_to(IDLE_BUFFER_BYTES);
+        }
+        if let Some(other) = socket.other {
+            if was_full {
+                self.update_window(id);
+            }
+            self.offer_room(other);
+        }
     }
 
     pub(super) fn stream_events(&self, id: SocketId) -> i16 {
@@ -195,7 +213,8 @@ impl Network {
         let events = [
             (it.is_read_shut && it.is_write_shut || it.is_closed(), HANGUP),
             (it.is_read_shut, READABLE | READ_HANGUP),
-            (it.received.len() >= it.options.receive_bytes_min, READABLE),
+            (it.received.len() >= it.options.receive_bytes_min + it.skipped_bytes(), READABLE),
+            (it.has_urgent_byte(), URGENT),
             (it.state != SynSent && (it.is_write_shut || self.is_writable(id)), WRITABLE),
             (it.error.is_some(), ERROR),
             (it.options.linger_seconds.is_some() && self.unacknowledged(id) == 0, DRAINED),
@@ -223,6 +242,7 @@ impl Network {
         let is_plain = socket.state == Established
             && !(socket.is_read_shut || socket.is_write_shut)
             && socket.error.is_none()
+            && socket.mark.is_none()
             && socket.options.linger_seconds.is_none()
             && socket.options.receive_bytes_min == 1
             && !socket.is_full();
@@ -382,17 +402,20 @@ impl Network {
             }
             (Segment::Ack, SynReceived) => self.establish(id),
             // Nobody will read the data.
-            (Segment::Data(_), FinWait1 | FinWait2) if socket.is_read_shut => {
+            (Segment::Data(..), FinWait1 | FinWait2) if socket.is_read_shut => {
                 socket.error = Some(Errno::CONNRESET);
                 self.abort(id);
             }
-            (Segment::Data(bytes), Established | FinWait1 | FinWait2) => {
+            (Segment::Data(bytes, urgency), Established | FinWait1 | FinWait2) => {
                 socket.received.extend(&bytes);
+                if urgency == Urgency::LastByte {
+                    socket.set_mark();
+                }
                 if (1..=bytes.len()).contains(&socket.excess_bytes()) {
                     self.note_window(from, true);
                 }
                 self.note_delivery(from, bytes.len());
-                self.wake(id, READABLE);
+                self.wake(id, READABLE | URGENT | if urgency == Urgency::LastByte { MARKED } else { 0 });
             }
             (Segment::Fin, Established | FinWait1 | FinWait2) if socket.is_full() && can_vanish => {
                 socket.timeouts.has_held_fin = true;
@@ -589,7 +612,8 @@ impl Network {
         }
         let socket = self.socket(id);
         socket.forget_automatic_address();
-        (socket.phase, socket.peer, socket.received) = (Phase::Unconnected, None, [].into());
+        (socket.phase, socket.peer) = (Phase::Unconnected, None);
+        socket.truncate_received(0);
         (socket.is_read_shut, socket.is_write_shut, socket.has_received_fin) = (false, false, false);
         if let Some(other) = socket.other.take() {
             let rest = Socket {
@@ -611,7 +635,7 @@ impl Network {
 }
 
 /// A change of state wakes all waiters.
-const ANY: i16 = READABLE | WRITABLE | ERROR | HANGUP | READ_HANGUP;
+const ANY: i16 = READABLE | URGENT | WRITABLE | ERROR | HANGUP | READ_HANGUP;
 /// The default of `net.core.somaxconn`.
 const BACKLOG_MAX: usize = 4096;
 /// The length of `TIME_WAIT`, and the default of `net.ipv4.tcp_fin_timeout`.

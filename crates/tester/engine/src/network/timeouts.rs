@@ -153,7 +153,7 @@ impl Network {
         let Some(other) = self.socket(id).other else { return };
         let receiver = self.socket(other);
         if receiver.excess_bytes() > 0 && !receiver.has_received_fin && !receiver.is_closed() {
-            receiver.received.truncate(receiver.options.receive_bytes_max);
+            receiver.truncate_received(receiver.options.receive_bytes_max);
             receiver.timeouts.has_held_fin = false;
             receiver.timeouts.owes_window_update = true;
             self.socket(id).pipe = Pipe::default();

@@ -9,14 +9,18 @@ import fcntl
 import os
 import random
 import select
+import signal
 import socket
 import struct
 import sys
 import termios
 
-EVENTS = select.POLLIN | select.POLLOUT | select.POLLERR | select.POLLHUP | select.POLLRDHUP
+EVENTS = select.POLLIN | select.POLLPRI | select.POLLOUT | select.POLLERR | select.POLLHUP | select.POLLRDHUP
 PORTS = (21001, 21002)
 STEPS = 60
+SIOCATMARK = 0x8905
+# Later seeds have mostly connections, on which they also use urgent data.
+FIRST_URGENT_SEED = 10_000
 # Each seed has two addresses of its own, since it leaves connections in TIME_WAIT.
 FIRST_HOST = 0x7F14_0000 + int.from_bytes(os.urandom(4), "big") % (200 << 16)
 
@@ -26,6 +30,7 @@ class Run:
         self.rng = random.Random(seed)
         self.hosts = [socket.inet_ntoa(struct.pack("!I", FIRST_HOST + 2 * seed + it)) for it in (0, 1)]
         self.kind = socket.SOCK_DGRAM if seed % 4 == 3 else socket.SOCK_STREAM
+        self.is_urgent = seed >= FIRST_URGENT_SEED
         self.sockets, self.count = {}, 0
         self.epoll = select.epoll()
         self.bound, self.has_listened = set(), set()
@@ -90,8 +95,31 @@ class Run:
         data, _, got, source = sock.recvmsg(self.rng.randrange(1, 12), 0, flags)
         return data, got, self.shown(source)
 
+    def urge(self, sock):
+        return sock.send(b"ABCD"[: self.rng.randrange(5)], socket.MSG_NOSIGNAL | socket.MSG_OOB)
+
+    def heed(self, sock):
+        flags = socket.MSG_OOB | (socket.MSG_PEEK if self.rng.random() < 0.2 else 0)
+        return sock.recvmsg(self.rng.randrange(4), 0, flags)[:3]
+
+    def inline(self, sock):
+        return sock.setsockopt(socket.SOL_SOCKET, socket.SO_OOBINLINE, self.rng.randrange(2))
+
+    def own(self, sock):
+        return fcntl.fcntl(sock, fcntl.F_SETOWN, os.getpid()), fcntl.fcntl(
+            sock, fcntl.F_GETOWN
+        ) == os.getpid()
+
+    def mark(self, sock):
+        return (
+            fcntl.ioctl(sock, SIOCATMARK, bytes(4)),
+            self.unread(sock),
+            len(select.select([], [], [sock], 0)[2]),
+        )
+
     def shutdown(self, sock):
-        return sock.shutdown(self.rng.randrange(3))
+        # Linux also announces the urgent byte that it refuses with a reset.
+        return sock.shutdown(socket.SHUT_WR if self.is_urgent else self.rng.randrange(3))
 
     def close(self, sock):
         self.sockets = {number: it for number, it in self.sockets.items() if it is not sock}
@@ -131,12 +159,19 @@ class Run:
         weights |= {"sendto": 2, "receive": 7, "shutdown": 2, "close": 3, "linger": 1, "error": 1, "peer": 1}
         name = self.rng.choices([*weights, "unread"], [*weights.values(), 1])[0] if self.sockets else "serve"
         number = self.rng.choice(list(self.sockets) or [0])
+        if self.is_urgent and len(self.sockets) < 3:
+            name = ("serve", "dial", "accept")[len(self.sockets)]
+        elif self.is_urgent and self.rng.random() < 0.85:
+            name = self.rng.choice(
+                ("urge", "urge", "heed", "receive", "receive", "send", "mark", "inline", "own")
+            )
+            number = self.rng.choice(list(self.sockets)[-2:]) if self.rng.random() < 0.5 else number
         try:
             result = getattr(self, name)(self.sockets.get(number))
         except OSError as error:
             result = errno.errorcode[error.errno]
         settle(self.sockets.values())
-        return f"{name} {number}: {result} {self.events()}"
+        return f"{name} {number}: {result} {self.events()} {bool(signal.sigtimedwait([signal.SIGURG], 0))}"
 
 
 def settle(sockets):
@@ -153,6 +188,7 @@ def settle(sockets):
 os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
 BARRIER = socket.socket(type=socket.SOCK_DGRAM)
 BARRIER.bind(("127.0.0.1", 0))
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])
 first, count, *others = map(int, sys.argv[1:])
 for seed in sorted({*range(first, first + count), *others}):
     run = Run(seed)

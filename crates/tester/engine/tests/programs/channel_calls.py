@@ -18,8 +18,9 @@ import termios
 import zlib
 from socket import AF_UNIX, SCM_RIGHTS, SOL_SOCKET
 
-EVENTS = select.POLLIN | select.POLLOUT | select.POLLRDHUP
+EVENTS = select.POLLIN | select.POLLPRI | select.POLLOUT | select.POLLRDHUP
 PREFIX = os.urandom(8).hex()
+SIOCATMARK = 0x8905
 SO_PEEK_OFF = 42
 STEPS = 70
 # The engine follows the later versions.
@@ -234,6 +235,30 @@ class Sockets(Run):
         return data, found, flags, shown(source)
 
 
+class UrgentStreams(Sockets):
+    # It has no `describe`, because recent kernels keep counting a skipped urgent byte as unread.
+    calls = "close shutdown inline mark mark" + " urge urge heed send receive receive" * 3
+
+    def __init__(self, seed):
+        super().__init__(seed)
+        self.kind = socket.SOCK_STREAM
+
+    @on_socket
+    def urge(self, sock):
+        return sock.send(b"ABCD"[: self.rng.randrange(5)], socket.MSG_OOB)
+
+    @on_socket
+    def heed(self, sock):
+        return sock.recvmsg(2, 0, socket.MSG_OOB | self.rng.choice((0, 0, socket.MSG_PEEK)))
+
+    @on_socket
+    def inline(self, sock):
+        sock.setsockopt(SOL_SOCKET, socket.SO_OOBINLINE, self.rng.randrange(2))
+
+    def mark(self, file):
+        return fcntl.ioctl(file, SIOCATMARK, bytes(4))
+
+
 def shown(address):
     return len(address) if isinstance(address, bytes) else address
 
@@ -246,8 +271,10 @@ def credentials(value):
 # An inherited descriptor would shift the numbers.
 os.closerange(3, 1024)
 first, count = map(int, sys.argv[1:3])
+# Older kernels lack urgent data on Unix sockets, or differ in where a read stops.
+kinds = [Counters, Pipes, Pipes, Sockets, Sockets, Sockets, Sockets] + [UrgentStreams] * (not IS_OLD_KERNEL)
 for seed in range(first, first + count):
-    run = (Counters, Pipes, Pipes, Sockets, Sockets, Sockets, Sockets)[seed % 7](seed)
+    run = kinds[seed % len(kinds)](seed)
     print("\n".join(f"seed {seed}: {run.step()}" for _ in range(STEPS)))
     for each in run.files:
         os.close(each)

@@ -235,6 +235,30 @@ def sigio():
 
 
 @case
+def urgent_data():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        sender, receiver = socket.create_connection(server.getsockname()), server.accept()[0]
+    later(sender.send, b"ab!", socket.MSG_OOB)
+    yield receiver.recv(9, socket.MSG_WAITALL), receiver.recv(1, socket.MSG_OOB)
+    later(sender.send, b"?", socket.MSG_OOB)
+    yield len(select.select([], [], [receiver])[2])
+    later(sender.send, b"c")
+    yield receiver.recv(9, socket.MSG_PEEK), receiver.recv(9), attempt(receiver.recv, 1, socket.MSG_OOB)
+    # The handler runs before the blocked read can pass the byte.
+    found = []
+    signal.signal(signal.SIGURG, lambda *_: found.append(attempt(receiver.recv, 1, socket.MSG_OOB)))
+    fcntl.fcntl(receiver, fcntl.F_SETOWN, os.getpid())
+
+    def interrupt():
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])
+        sender.send(b"#", socket.MSG_OOB)
+        sender.send(b"d")
+
+    later(interrupt)
+    yield receiver.recv(9), found
+
+
+@case
 def passed_files():
     (one, other), counter, poller = socket.socketpair(), os.eventfd(0), select.epoll()
     poller.register(counter, select.EPOLLIN)

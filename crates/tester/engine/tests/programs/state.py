@@ -76,6 +76,17 @@ def terminal():
         yield stale, os.ttyname(slave), os.read(master, 5), os.read(slave, 1), edges.poll(0)
 
 
+def urgent():
+    """Yields the urgent byte of the round before, and the signal for that of this round."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        sender, receiver = socket.create_connection(server.getsockname()), server.accept()[0]
+    fcntl.fcntl(receiver, fcntl.F_SETOWN, os.getpid())
+    while True:
+        byte = attempt(lambda: receiver.recv(1, socket.MSG_OOB))
+        sender.send(b"ab", socket.MSG_OOB)
+        yield byte, receiver.recv(9), signal.sigwait([signal.SIGURG])
+
+
 def main():
     log, lock = os.open("log", os.O_RDWR | os.O_CREAT), os.open("lock", os.O_RDWR | os.O_CREAT)
     same_log, unnamed = os.dup(log), tempfile.TemporaryFile(dir=".", buffering=0)  # noqa: SIM115
@@ -93,7 +104,7 @@ def main():
         child(requests, shared)
     if os.fork() == 0:
         os._exit(3)
-    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.SIGURG])
     listener = socket.create_server(("127.0.0.1", 8080))
     threading.Thread(target=echo, args=[listener], daemon=True).start()
     connection = socket.create_connection(listener.getsockname())
@@ -106,7 +117,7 @@ def main():
     signal.signal(signal.SIGALRM, lambda *_: print("alarm", time.monotonic()))
     signal.setitimer(signal.ITIMER_REAL, 0.7, 0.7)
     os.kill(os.getpid(), signal.SIGUSR1)
-    for round_, *found in zip(range(8), files(), terminal()):
+    for round_, *found in zip(range(8), files(), terminal(), urgent()):
         if round_ % 3 == 0:
             os.eventfd_write(edges, round_ + 1)
         connection.send(b"x")

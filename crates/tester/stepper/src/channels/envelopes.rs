@@ -15,6 +15,8 @@ pub(crate) struct Envelope {
     pub(crate) credentials: Option<[u32; 3]>,
     /// The sender's calendar.
     pub(crate) sent_ns: u64,
+    /// Whether the last byte is [urgent](super::urgent).
+    pub(crate) is_urgent: bool,
 }
 
 #[derive(Clone)]

@@ -71,6 +71,7 @@ impl Channels {
     ) -> Result<usize, Errno> {
         let socket = &self.sockets[&id];
         let peer = match (&envelope.to, socket.peer_id()) {
+            _ if envelope.is_urgent && bytes.is_empty() => return Err(Errno::OPNOTSUPP),
             (Some(_), Some(_)) => return Err(Errno::ISCONN),
             (Some(_), None) => return Err(Errno::OPNOTSUPP),
             (None, None) => return Err(Errno::NOTCONN),
@@ -78,7 +79,9 @@ impl Channels {
             (None, Some(peer)) => peer,
         };
         let mut count = 0;
-        for part in bytes.chunks((socket.send_buffer_bytes() / 2 - 64).min(SEGMENT_BYTES_MAX)) {
+        let (ordinary, urgent) = bytes.split_at(bytes.len() - usize::from(envelope.is_urgent));
+        let part_bytes_max = (socket.send_buffer_bytes() / 2 - 64).min(SEGMENT_BYTES_MAX);
+        for part in ordinary.chunks(part_bytes_max).chain(urgent.chunks(1)) {
             match self.check_room(id) {
                 Err(_) if count > 0 => break,
                 result => result?,
@@ -86,9 +89,18 @@ impl Channels {
             if self.sockets[&peer].is_input_shut {
                 return Err(Errno::PIPE);
             }
+            let is_urgent = count == ordinary.len();
+            if is_urgent {
+                self.announce_urgent_byte(peer);
+            }
             let parcels = std::mem::take(&mut envelope.parcels);
             let charged_bytes = charge(part.len(), PAGE);
-            self.deliver([id, peer], part, charged_bytes, Envelope { parcels, to: None, ..envelope });
+            self.deliver(
+                [id, peer],
+                part,
+                charged_bytes,
+                Envelope { parcels, to: None, is_urgent, ..envelope },
+            );
             count += part.len();
         }
         self.discard(&envelope.parcels);
@@ -127,12 +139,20 @@ impl Channels {
         Request { capacity, peeks, .. }: Request,
         store: impl FnOnce(&[u8]) -> Result<(), Errno>,
     ) -> Result<Received, Errno> {
+        self.sockets[&id].peer_id().ok_or(Errno::INVAL)?;
+        if !peeks {
+            self.pass_marks(id);
+        }
         let socket = &self.sockets[&id];
-        socket.peer_id().ok_or(Errno::INVAL)?;
         let mut skipped = socket.peek_offset.filter(|_| peeks).unwrap_or(0);
         let mut received = Received::default();
         let mut bytes = Vec::new();
         for message in &socket.input {
+            if received.source.is_some() && socket.stops_before(message) {
+                break;
+            } else if socket.skips(message) {
+                continue;
+            }
             let Some(unread @ [_, ..]) = message.unread().get(skipped..) else {
                 skipped -= message.unread().len();
                 continue;
@@ -216,7 +236,7 @@ impl Channels {
             && !socket.is_on(libc::SO_RCVLOWAT)
             && peer.is_writable()
             && socket.queued_bytes() <= LOAN_BYTES_MAX
-            && socket.input.iter().all(|message| message.envelope.parcels.is_empty());
+            && socket.input.iter().all(|it| it.envelope.parcels.is_empty() && !it.envelope.is_urgent);
         Loan {
             unread: is_lent.then(|| socket.input.iter().flat_map(Message::unread).copied().collect()),
             room_bytes: if socket.is_output_shut || peer.is_input_shut { 0 } else { socket.room_bytes() },
@@ -292,7 +312,7 @@ impl Channels {
         }
     }
 
-    fn remove_first(&mut self, id: Id) -> Message {
+    pub(super) fn remove_first(&mut self, id: Id) -> Message {
         self.wake_refused(id);
         let message = self.socket_mut(id).input.pop_front().expect("the queue has a message");
         if self.open.contains_key(&message.sender) {

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use libc::{POLLERR, POLLHUP, POLLRDHUP, SOCK_DGRAM, c_int};
+use libc::{POLLERR, POLLHUP, POLLPRI, POLLRDHUP, SOCK_DGRAM, c_int};
 use ovid_sorted::{SortedMap, SortedSet};
 
 use super::envelopes::Message;
@@ -33,6 +33,8 @@ pub(crate) struct Socket {
     pub(super) lacks_room: bool,
     /// The sockets that have found its queue full.
     pub(super) refused: SortedSet<Id>,
+    /// It spares all other sockets the search for an urgent byte.
+    pub(super) has_had_urgent_data: bool,
     pub(super) is_input_shut: bool,
     pub(super) is_output_shut: bool,
     pub(super) error: Option<Errno>,
@@ -302,6 +304,7 @@ impl Channels {
             (is_unconnected || socket.is_input_shut && socket.is_output_shut, POLLHUP),
             (socket.is_input_shut, READABLE | POLLRDHUP),
             (!socket.input.is_empty() || !socket.unaccepted.is_empty(), READABLE),
+            (socket.has_urgent_byte(), POLLPRI),
             (socket.is_writable() && !is_peer_full, WRITABLE),
         ])
     }
@@ -345,7 +348,7 @@ impl Channels {
     }
 
     pub(super) fn announce_input(&mut self, id: Id) {
-        self.wake(id, READABLE);
+        self.wake(id, READABLE | POLLPRI);
         self.signal(id, Cause::Input);
     }
 

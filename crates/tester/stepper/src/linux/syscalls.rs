@@ -28,6 +28,7 @@ mod messages;
 mod names;
 pub(super) mod opening;
 mod options;
+mod owners;
 mod polling;
 mod priorities;
 mod proc;

@@ -148,8 +148,10 @@ impl Kernel {
         let until = if entry.operation == Operation::AWAIT_INPUT {
             INPUT_CALLS.contains(&call.number()).then_some(())?;
             let socket = self.descriptors.socket(tracee, entry.file)?;
-            let interest =
-                Interest { events: socket.ending_events(libc::POLLIN), file: File::Socket(socket) };
+            let interest = Interest {
+                events: socket.ending_events(libc::POLLIN | libc::POLLPRI),
+                file: File::Socket(socket),
+            };
             Until::Socket { interest, done: 0, unread_min: 0 }
         } else {
             table::row(call.number()).has(Flag::Polling).then_some(())?;

@@ -9,6 +9,7 @@ mod destinations;
 use std::cell::{OnceCell, RefCell, RefMut};
 use std::rc::Rc;
 
+use libc::c_int;
 use ovid_sorted::SortedMap;
 
 use self::destinations::Destinations;
@@ -17,7 +18,7 @@ use super::area::Area;
 use crate::Files;
 use crate::channels::{Channels, Id, Kind, News};
 use crate::host::socket::Address;
-use crate::net::{DRAINED, FAILED, Network, SocketId, State};
+use crate::net::{DRAINED, FAILED, MARKED, Network, SocketId, State};
 use crate::shared::mailboxes::{BUFFER_BYTES, DatagramHeader, Mailbox, new_socket};
 
 pub(crate) struct NetworkStack {
@@ -45,6 +46,9 @@ struct Table {
     lent: Vec<u32>,
     lent_bytes: usize,
     destinations: Destinations,
+    /// Who gets a socket's SIGURG, as a `struct f_owner_ex`, and who has yet to get one.
+    receivers: SortedMap<SocketId, [c_int; 2]>,
+    urged: Vec<[c_int; 2]>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,8 +154,27 @@ impl NetworkStack {
 
     pub(crate) fn close(&self, id: SocketId) {
         self.table.borrow_mut().destinations.remove_socket(&self.shared.mailboxes, id);
+        self.table.borrow_mut().receivers.remove(&id);
         self.remove_mailbox(Source::Socket(id));
         self.network().close(id);
+    }
+
+    pub(super) fn receiver_of(&self, id: SocketId) -> Option<[c_int; 2]> {
+        self.table.borrow().receivers.get(&id).copied()
+    }
+
+    pub(crate) fn set_receiver(&self, id: SocketId, owner: [c_int; 2]) {
+        // Data that has arrived earlier raises no signal for the new receiver.
+        self.deliver_wakes();
+        self.table.borrow_mut().receivers.insert(id, owner);
+    }
+
+    /// The receivers of the sockets at which urgent data has arrived since the last call.
+    pub(super) fn take_urged(&self) -> Vec<[c_int; 2]> {
+        if !self.table.borrow().receivers.is_empty() {
+            self.deliver_wakes();
+        }
+        std::mem::take(&mut self.table.borrow_mut().urged)
     }
 
     fn remove_mailbox(&self, id: Source) {
@@ -174,7 +197,12 @@ impl NetworkStack {
 
     pub(crate) fn deliver_wakes(&self) {
         for (id, events) in self.try_network().into_iter().flat_map(Network::take_wakes) {
-            self.wake(Source::Socket(id), events);
+            if events & MARKED != 0
+                && let Some(receiver) = self.receiver_of(id)
+            {
+                self.table.borrow_mut().urged.push(receiver);
+            }
+            self.wake(Source::Socket(id), events & !MARKED);
         }
         for (id, news) in self.channels().take_news(self.program) {
             match news {

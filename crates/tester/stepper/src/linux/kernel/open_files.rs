@@ -116,6 +116,15 @@ impl File {
         kernel.map_or(pollfd { fd: -1, events, revents: 0 }, |file| file.poll_entry(events))
     }
 
+    /// The `struct f_owner_ex` of a socket or a channel, if it has one.
+    pub(crate) fn owner(&self) -> Option<[c_int; 2]> {
+        match self {
+            Self::Socket(socket) => socket.stack.receiver_of(socket.id),
+            Self::Channel(channel) => channel.mode().owner.map(|(_, owner)| owner),
+            _ => None,
+        }
+    }
+
     /// The remaining part of the events, as a thread of `process` sees them.
     pub(super) fn emulated_events(&self, process: Tracee) -> i16 {
         self.socket_events() | self.other_events(process)
@@ -160,6 +169,7 @@ impl Socket {
         Some(match key {
             (SOL_SOCKET, libc::SO_REUSEADDR) => Setting::ReuseAddress(value != 0),
             (SOL_SOCKET, libc::SO_REUSEPORT) => Setting::ReusePort(value != 0),
+            (SOL_SOCKET, libc::SO_OOBINLINE) => Setting::UrgentInline(value != 0),
             (SOL_SOCKET, libc::SO_KEEPALIVE) => Setting::KeepAlive(value != 0),
             (IPPROTO_TCP, libc::TCP_KEEPIDLE) => Setting::KeepAliveIdle(seconds),
             (IPPROTO_TCP, libc::TCP_KEEPINTVL) => Setting::KeepAliveInterval(seconds),

@@ -88,31 +88,39 @@ impl Kernel {
         Now { virtual_ns: self.shared.clock.now(), cpu_ns: self.shared.clock.cpu_time() }
     }
 
-    /// Carries out what changes to channels mean for the rest of the program.
+    /// Carries out what changes to channels and sockets mean for the rest of the program.
     pub(crate) fn settle_channels(&mut self) {
         self.descriptors.retain_in_flight(|parcel| self.net.channels().parcel(parcel).is_some());
         let signals = self.net.channels().take_signals(self.net.program);
         for (mode, cause) in signals {
-            self.send_sigio(mode, cause);
+            self.signal_owner_of_channel(mode, cause);
+        }
+        for owner in self.net.take_urged() {
+            self.signal_owner(owner, Info::new(libc::SIGURG, SI_KERNEL, [0; 4]));
         }
         if self.net.channels().is_over_limit() {
             self.exceed(Resource::Memory, self.tasks.get(&self.current).map(|it| it.tracee));
         }
     }
 
-    fn send_sigio(&mut self, mode: Mode, cause: Cause) {
-        let Mode { async_number: Some(number), owner: Some((_, [kind, id])), signal, .. } = mode else {
-            unreachable!("only such a channel sends signals")
-        };
+    fn signal_owner_of_channel(&mut self, mode: Mode, cause: Cause) {
+        let (_, owner) = mode.owner.expect("only a channel with an owner sends signals");
         let band = match cause {
+            Cause::Urgent => return self.signal_owner(owner, Info::new(libc::SIGURG, SI_KERNEL, [0; 4])),
             Cause::Input => READABLE,
             Cause::Room => WRITABLE,
             Cause::Hangup => libc::POLLHUP | libc::POLLERR,
         };
-        let info = match signal {
+        let number = mode.async_number.expect("only a channel with `O_ASYNC` sends SIGIO");
+        let info = match mode.signal {
             0 => Info::new(libc::SIGIO, SI_KERNEL, [0; 4]),
-            _ => Info::new(signal, cause as c_int, [band.into(), 0, number, 0]),
+            signal => Info::new(signal, cause as c_int, [band.into(), 0, number, 0]),
         };
+        self.signal_owner(owner, info);
+    }
+
+    /// The owner is a `struct f_owner_ex`.
+    fn signal_owner(&mut self, [kind, id]: [c_int; 2], info: Info) {
         let receivers: Vec<_> = match kind {
             F_OWNER_PID => vec![(id, None)],
             F_OWNER_PGRP => self.processes.members(id).map(|member| (member, None)).collect(),

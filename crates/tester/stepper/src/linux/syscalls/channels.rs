@@ -16,14 +16,12 @@ use super::transfers::Transfer;
 use super::{Action, Call, Syscall};
 use crate::capabilities::SYS_RESOURCE;
 use crate::channels::{Id, Kind, Mode, Side};
-use crate::host::ProcessIds as _;
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::Errno;
 use crate::linux::kernel::arch::libc;
 use crate::linux::kernel::open_files::{Channel, File};
-use crate::linux::kernel::signal_sources::{F_OWNER_PGRP, F_OWNER_PID, F_OWNER_TID};
 use crate::linux::kernel::signals::RESTART;
 use crate::linux::kernel::table::commands::{
-    F_GETOWN, F_GETOWN_EX, F_GETSIG, F_SETOWN, F_SETOWN_EX, F_SETSIG, FIOASYNC, FIONBIO, FIONREAD, SIOCOUTQ,
+    F_GETSIG, F_SETSIG, FIOASYNC, FIONBIO, FIONREAD, SIOCATMARK, SIOCOUTQ,
 };
 use crate::linux::kernel::table::{self, Flag};
 use crate::linux::kernel::threads::{Blocked, Until, Wake};
@@ -62,10 +60,7 @@ impl Syscall<'_> {
         argument: u64,
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        // It depends on the command which of these the argument is.
-        let (value, address) = (argument as c_int, argument);
-        let mode = channel.mode();
-        let owner = mode.owner.map_or([F_OWNER_TID, 0], |(_, owner)| owner);
+        let value = argument as c_int;
         match (command, channel.kind) {
             (libc::F_SETFL, Kind::Counter | Kind::Socket(_)) if value & O_DIRECT != 0 => {
                 return Err(Errno::INVAL);
@@ -85,59 +80,11 @@ impl Syscall<'_> {
                 return Ok(Action::Return(channel.table().capacity(end) as i64));
             }
             (F_SETSIG, _) if (0..=64).contains(&value) => channel.change_mode(|mode| mode.signal = value),
-            (F_GETSIG, _) => return Ok(Action::Return(mode.signal.into())),
-            (F_SETOWN, _) => self.set_owner(channel, decode_owner(value))?,
-            (F_SETOWN_EX, _) => {
-                let [fields] = self.call.tracee.read_words(address)?;
-                self.set_owner(channel, [fields as c_int, (fields >> 32) as c_int])?;
-            }
-            (F_GETOWN, _) => return Ok(Action::Return(encode_owner(owner).into())),
-            (F_GETOWN_EX, _) => {
-                self.call.tracee.write(address, owner.map(c_int::to_ne_bytes).as_flattened())?;
-            }
+            (F_GETSIG, _) => return Ok(Action::Return(channel.mode().signal.into())),
             // The placeholder has the right error.
             _ => return Ok(Action::Pass),
         }
         Ok(Action::Return(0))
-    }
-
-    /// Handles the requests of `ioctl` that are a socket's `F_SETOWN` and `F_GETOWN`.
-    pub(super) fn control_socket_owner(
-        &mut self,
-        fd: c_int,
-        address: u64,
-        sets: bool,
-    ) -> Result<Action, Errno> {
-        let channel = self.channel_of(fd).filter(|it| matches!(it.kind, Kind::Socket(_)));
-        if channel.is_none() && self.socket_of(fd).is_none() {
-            return self.file(fd).and(Err(Errno(libc::ENOTTY)));
-        }
-        let given = sets.then(|| self.call.tracee.read_u32(address)).transpose()?;
-        let owner = match (channel, given) {
-            (Some(channel), Some(id)) => {
-                return self.set_owner(&channel, decode_owner(id as c_int)).map(|()| Action::Return(0));
-            }
-            (Some(channel), None) => channel.mode().owner.map_or(0, |(_, owner)| encode_owner(owner)),
-            // The placeholder of a network socket remembers its owner.
-            (None, Some(id)) => {
-                let arguments =
-                    [fd as u64, F_SETOWN as u64, self.kernel.ids.real_argument(id.into())?, 0, 0, 0];
-                self.kernel.signals.expect_sigio();
-                self.kernel.run_instead(self.call, libc::SYS_fcntl, arguments);
-                return Ok(Action::Resume);
-            }
-            (None, None) => {
-                match self.kernel.run_instead(
-                    self.call,
-                    libc::SYS_fcntl,
-                    [fd as u64, F_GETOWN as u64, 0, 0, 0, 0],
-                ) {
-                    Some(real @ 1..) => self.kernel.ids.shown(Tracee(real as c_int)),
-                    _ => 0,
-                }
-            }
-        };
-        self.call.tracee.write(address, &owner.to_ne_bytes()).map(|()| Action::Return(0))
     }
 
     /// Continues a call whose wait on a channel is over.
@@ -194,19 +141,6 @@ impl Syscall<'_> {
         channel.change_mode(|mode| set_flags(mode, flags));
         self.kernel.descriptors.set(self.call.process, number, Some(File::Channel(channel)));
     }
-
-    fn set_owner(&self, channel: &Channel, owner @ [kind, id]: [c_int; 2]) -> Result<(), Errno> {
-        if !(F_OWNER_TID..=F_OWNER_PGRP).contains(&kind) {
-            return Err(Errno::INVAL);
-        } else if id != 0
-            && self.kernel.ids.real(id).is_none()
-            && self.kernel.processes.members(id).next().is_none()
-        {
-            return Err(Errno(libc::ESRCH));
-        }
-        channel.change_mode(|mode| mode.owner = Some((self.kernel.net.program, owner)));
-        Ok(())
-    }
 }
 
 /// Handles `ioctl`.
@@ -220,6 +154,9 @@ pub(super) fn answer_request(
     let count = match (request, channel.kind) {
         (FIONREAD, _) => channel.table().unread_bytes(channel.id)?,
         (SIOCOUTQ, Kind::Socket(_)) => channel.table().socket(channel.id).charged_bytes,
+        (SIOCATMARK, Kind::Socket(libc::SOCK_STREAM)) => {
+            channel.table().socket(channel.id).is_at_mark().into()
+        }
         (FIONBIO | FIOASYNC, _) => {
             let is_on = call.tracee.read_u32(address)? != 0;
             channel.change_mode(|mode| match request {
@@ -231,15 +168,6 @@ pub(super) fn answer_request(
         _ => return Ok(Action::Pass),
     };
     call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
-}
-
-/// A negative id stands for a process group.
-fn decode_owner(id: c_int) -> [c_int; 2] {
-    if id < 0 { [F_OWNER_PGRP, id.wrapping_neg()] } else { [F_OWNER_PID, id] }
-}
-
-fn encode_owner([kind, id]: [c_int; 2]) -> c_int {
-    if kind == F_OWNER_PGRP { -id } else { id }
 }
 
 fn set_flags(mode: &mut Mode, flags: c_int) {

@@ -12,7 +12,7 @@ use crate::linux::kernel::table::commands::{
     FS_IOC_SETFLAGS, SIOCATMARK, SIOCGPGRP, SIOCSPGRP,
 };
 use crate::linux::kernel::threads::{Interest, Until};
-use crate::net::{DRAINED, State};
+use crate::net::{DRAINED, Protocol, State};
 use crate::shared::clock::SECOND_NS;
 use crate::shared::costs::Price;
 use crate::sys::Descriptor;
@@ -115,6 +115,7 @@ impl Syscall<'_> {
         match (command, self.channel_of(fd)) {
             (libc::F_DUPFD | libc::F_DUPFD_CLOEXEC, _) => Ok(self.duplicate_descriptor(fd, None)),
             _ if commands::OF_LOCKS.contains(&command) => self.lock_range(fd, command, argument),
+            _ if commands::OF_OWNERS.contains(&command) => self.control_owner(fd, command, argument),
             (_, Some(channel)) => self.control_channel(fd, &channel, command, argument),
             (libc::F_SETFL, None) => {
                 self.kernel.shared.charge_file_call();
@@ -126,11 +127,10 @@ impl Syscall<'_> {
                 socket.is_blocking.set(flags & libc::O_NONBLOCK == 0);
                 Ok(Action::Pass)
             }
-            _ if commands::OF_CHANNELS.contains(&command) => {
+            _ => {
                 self.kernel.shared.charge_file_call();
                 Ok(Action::Pass)
             }
-            _ => self.control_owner(command, argument),
         }
     }
 
@@ -168,7 +168,8 @@ impl Syscall<'_> {
                 return Ok(Action::Pass);
             }
             FIOASYNC => return Ok(Action::Pass),
-            SIOCATMARK => 0,
+            SIOCATMARK if socket.protocol == Protocol::Udp => return Err(Errno(libc::ENOTTY)),
+            SIOCATMARK => (status.mark == Some(0)).into(),
             _ if status.state == State::Listen => return Err(Errno::INVAL),
             FIONREAD => status.unread_bytes,
             _ => status.unacknowledged_bytes,

@@ -7,7 +7,7 @@ use crate::linux::kernel::table::commands::{F_GETOWN_EX, F_SETOWN, F_SETOWN_EX};
 
 impl Syscall<'_> {
     /// Runs a command of `fcntl` that sets or gets the receiver of SIGIO.
-    pub(super) fn control_owner(&mut self, command: i32, argument: u64) -> Result<Action, Errno> {
+    pub(super) fn control_real_owner(&mut self, command: i32, argument: u64) -> Result<Action, Errno> {
         // The extended commands take a struct whose second field is the id.
         let field = argument.wrapping_add(4);
         let real = |id| self.kernel.ids.real_argument(id);

@@ -3,7 +3,9 @@
 use std::mem::offset_of;
 use std::rc::Rc;
 
-use libc::{MSG_DONTWAIT, MSG_ERRQUEUE, MSG_PEEK, MSG_TRUNC, MSG_WAITALL, POLLIN, POLLOUT, mmsghdr, msghdr};
+use libc::{
+    MSG_DONTWAIT, MSG_ERRQUEUE, MSG_OOB, MSG_PEEK, MSG_TRUNC, MSG_WAITALL, POLLIN, POLLOUT, mmsghdr, msghdr,
+};
 
 use super::control::Control;
 use super::transfers::{Data, Transfer, gather_from, total, vector};
@@ -19,7 +21,7 @@ use crate::linux::kernel::open_files::Socket;
 use crate::linux::kernel::signals::{Info, RESTART};
 use crate::linux::kernel::threads::{Until, Wake};
 use crate::linux::kernel::waits::AwaitedSend;
-use crate::net::{Protocol, READ_HANGUP};
+use crate::net::{Protocol, READ_HANGUP, URGENT};
 use crate::shared::clock::TICK_NS;
 
 /// The arguments of a call that describe one message.
@@ -79,7 +81,7 @@ impl Syscall<'_> {
         mut done: usize,
     ) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        self.check_flags(transfer)?;
+        check_flags(transfer, &socket)?;
         let may_wait = may_wait(transfer, &socket);
         if transfer.is_batch() {
             return match self.for_each_message(transfer, |this, it| this.send_part(transfer, &socket, it, 0))
@@ -115,7 +117,7 @@ impl Syscall<'_> {
         socket: Rc<Socket>,
         mut done: usize,
     ) -> Result<Action, Errno> {
-        self.check_flags(transfer).inspect_err(|_| self.kernel.shared.charge_poll())?;
+        check_flags(transfer, &socket).inspect_err(|_| self.kernel.shared.charge_poll())?;
         let may_wait = may_wait(transfer, &socket);
         let message = Message::of(transfer, 0)?;
         let capacity = total(&message.buffers);
@@ -123,14 +125,20 @@ impl Syscall<'_> {
             self.kernel.shared.charge_poll();
             return Ok(Action::Return(0));
         }
+        if socket.protocol == Protocol::Tcp
+            && let Some(result) = self.receive_at_mark(transfer, &socket, &message, done)
+        {
+            return result.map(|count| Action::Return(count as i64));
+        }
         let wants_all = may_wait && socket.protocol == Protocol::Tcp && transfer.has_flag(MSG_WAITALL);
         let is_open = socket.events() & READ_HANGUP == 0;
         if wants_all
             && transfer.has_flag(MSG_PEEK)
             && is_open
+            && socket.status().mark.is_none()
             && (1..capacity).contains(&socket.status().unread_bytes)
         {
-            let mut action = self.wait_on_socket(socket, READ_HANGUP, 0);
+            let mut action = self.wait_on_socket(socket, READ_HANGUP | URGENT, 0);
             if let Action::Wait(wait) = &mut action
                 && let Until::Socket { unread_min, .. } = &mut wait.until
             {
@@ -151,7 +159,8 @@ impl Syscall<'_> {
             Ok(Action::Return(count @ 1..)) => {
                 self.kernel.shared.charge_transfer(count as usize);
                 done += count as usize;
-                if !wants_all || done >= capacity || transfer.has_flag(MSG_PEEK) || transfer.is_batch() {
+                let wants_more = wants_all && done < capacity && socket.status().mark != Some(0);
+                if !wants_more || transfer.has_flag(MSG_PEEK) || transfer.is_batch() {
                     return Ok(Action::Return(done as i64));
                 }
             }
@@ -167,7 +176,36 @@ impl Syscall<'_> {
                 return result;
             }
         }
-        Ok(self.wait_on_socket(socket, POLLIN, done))
+        // An urgent byte ends a read that has data, and any other passes it. A peek would find it for ever.
+        let events = if transfer.has_flag(MSG_PEEK) { POLLIN } else { POLLIN | URGENT };
+        Ok(self.wait_on_socket(socket, events, done))
+    }
+
+    /// The result of a read on TCP, if urgent data decides it.
+    fn receive_at_mark(
+        &self,
+        transfer: &Transfer<'_>,
+        socket: &Socket,
+        message: &Message,
+        done: usize,
+    ) -> Option<Result<usize, Errno>> {
+        if transfer.has_flag(MSG_OOB) && !transfer.has_flag(MSG_ERRQUEUE) {
+            self.kernel.shared.charge_poll();
+            let byte = socket.network().receive_urgent(socket.id, transfer.has_flag(MSG_PEEK));
+            return Some(byte.and_then(|byte| message.store_urgent(transfer, byte)));
+        }
+        // The handler of SIGURG must find the byte, which this read would pass.
+        let mask = self.kernel.shared.thread().mask.get();
+        let ends_at_mark = done > 0 || self.kernel.signals.interrupts(self.kernel.current, mask);
+        if !ends_at_mark || socket.status().mark != Some(0) {
+            return None;
+        }
+        self.kernel.shared.clock.spend(TICK_NS);
+        Some(match done {
+            0 if may_wait(transfer, socket) => Err(RESTART),
+            0 => Err(Errno::AGAIN),
+            _ => Ok(done),
+        })
     }
 
     /// Sends bytes that have no buffer in the program, for `sendfile` or `splice`.
@@ -205,7 +243,9 @@ impl Syscall<'_> {
             }
             return Ok(bytes.len());
         }
-        let count = if is_stream {
+        let count = if is_stream && transfer.has_flag(MSG_OOB) {
+            socket.network().send_urgent(socket.id, &bytes)?
+        } else if is_stream {
             socket.network().send(socket.id, &bytes, None)?
         } else {
             self.send_datagram(transfer, socket, message, &bytes)?
@@ -290,19 +330,6 @@ impl Syscall<'_> {
         Ok(Action::Return(count.into()))
     }
 
-    fn check_flags(&mut self, transfer: &Transfer<'_>) -> Result<(), Errno> {
-        if transfer.offset.is_some() {
-            Err(Errno(libc::ESPIPE))
-        } else if transfer.has_flag(libc::MSG_OOB) {
-            self.refuse("uses urgent TCP data", libc::EOPNOTSUPP)
-        } else if transfer.has_flag(libc::MSG_FASTOPEN) {
-            // As with `net.ipv4.tcp_fastopen = 0`.
-            Err(Errno(libc::EOPNOTSUPP))
-        } else {
-            Ok(())
-        }
-    }
-
     fn note_send_error(&mut self, fd: i32, flags: i32, errno: Errno) {
         self.kernel.shared.charge_poll();
         let is_stream = self.socket_of(fd).is_none_or(|socket| socket.protocol == Protocol::Tcp);
@@ -373,11 +400,43 @@ impl Message {
         }
     }
 
+    /// Completes a read with `MSG_OOB`, and returns its result.
+    fn store_urgent(&self, transfer: &Transfer<'_>, byte: u8) -> Result<usize, Errno> {
+        let count = total(&self.buffers).min(1);
+        if !transfer.has_flag(MSG_TRUNC) {
+            self.scatter(transfer, 0, &[byte])?;
+        }
+        if let Some(header) = self.header {
+            let flags = if count == 0 { MSG_OOB | MSG_TRUNC } else { MSG_OOB };
+            Control::write_all(transfer.call.tracee, header, &[], flags)?;
+        }
+        self.store_source(transfer, &Address(Vec::new()))?;
+        if transfer.is_batch() {
+            // A second message would find no urgent byte.
+            return self.store_length(transfer, count).map(|()| 1);
+        }
+        Ok(count)
+    }
+
     /// Stores the result for one message of `sendmmsg` or `recvmmsg`.
     pub(super) fn store_length(&self, transfer: &Transfer<'_>, length: usize) -> Result<(), Errno> {
         let field =
             self.header.expect("each message of a batch has a header") + offset_of!(mmsghdr, msg_len) as u64;
         transfer.call.tracee.write(field, &(length as u32).to_ne_bytes())
+    }
+}
+
+fn check_flags(transfer: &Transfer<'_>, socket: &Socket) -> Result<(), Errno> {
+    // UDP ignores the flag in a read, and over IPv6.
+    let rejects_urgent = socket.family == libc::AF_NETLINK
+        || socket.protocol == Protocol::Udp && transfer.writes && socket.family == libc::AF_INET;
+    if transfer.offset.is_some() {
+        Err(Errno(libc::ESPIPE))
+    } else if transfer.has_flag(MSG_OOB) && rejects_urgent || transfer.has_flag(libc::MSG_FASTOPEN) {
+        // The second is as with `net.ipv4.tcp_fastopen = 0`.
+        Err(Errno::OPNOTSUPP)
+    } else {
+        Ok(())
     }
 }
 

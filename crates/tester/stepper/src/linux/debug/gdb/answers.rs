@@ -134,6 +134,14 @@ impl Network for Rc<Tape> {
         self.change(("send", id, hash(bytes)), Err(Errno::IO), |it| it.send(id, bytes, to))
     }
 
+    fn send_urgent(&self, id: SocketId, bytes: &[u8]) -> Result<usize, Errno> {
+        self.change(("send_urgent", id, hash(bytes)), Err(Errno::IO), |it| it.send_urgent(id, bytes))
+    }
+
+    fn receive_urgent(&self, id: SocketId, peeks: bool) -> Result<u8, Errno> {
+        self.change(("receive_urgent", id, peeks), Err(Errno::IO), |it| it.receive_urgent(id, peeks))
+    }
+
     fn send_datagram(&self, id: SocketId, bytes: &[u8], dispatch: Dispatch) -> Result<usize, Errno> {
         self.change(("send_datagram", id, hash(bytes)), Err(Errno::IO), |it| {
             it.send_datagram(id, bytes, dispatch)
@@ -179,6 +187,7 @@ impl Network for Rc<Tape> {
             local: (Ipv4Addr::UNSPECIFIED, 0).into(),
             peer: None,
             unread_bytes: 0,
+            mark: None,
             unacknowledged_bytes: 0,
             room_bytes: 0,
         };

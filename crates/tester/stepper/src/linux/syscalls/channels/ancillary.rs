@@ -56,7 +56,7 @@ impl Syscall<'_> {
         }
         let parcels = if is_first_part && !numbers.is_empty() { self.pack(&numbers)? } else { Vec::new() };
         let sent_ns = self.kernel.shared.clock.epoch_ns.get().saturating_add(self.kernel.shared.clock.now());
-        Ok(Envelope { to, parcels, credentials, sent_ns })
+        Ok(Envelope { to, parcels, credentials, sent_ns, is_urgent: false })
     }
 
     /// Fills in the control messages and the flags of the `msghdr` at `header`.
@@ -78,14 +78,12 @@ impl Syscall<'_> {
         {
             controls.push(control(name, layout.encode(*sent_ns).map(u64::to_ne_bytes).concat()));
         }
-        if is_on(libc::SO_PASSCRED) && (has_message || is_stream) {
+        if is_on(libc::SO_PASSCRED) && (has_message || is_stream && !transfer.has_flag(libc::MSG_OOB)) {
             let credentials = credentials.unwrap_or(if has_message { UNKNOWN_SENDER } else { [0; 3] });
             controls.push(control(SCM_CREDENTIALS, credentials.map(u32::to_ne_bytes).concat()));
         }
         let mut flags = if received.lost_bytes > 0 { libc::MSG_TRUNC } else { 0 };
-        if transfer.has_flag(MSG_CMSG_CLOEXEC) {
-            flags |= MSG_CMSG_CLOEXEC;
-        }
+        flags |= transfer.flags & (MSG_CMSG_CLOEXEC | libc::MSG_OOB);
         if !parcels.is_empty() {
             let count_max =
                 Control::room_after(transfer.call.tracee, header, &controls)? / size_of::<c_int>();

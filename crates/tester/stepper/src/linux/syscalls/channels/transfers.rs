@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use libc::{MSG_DONTWAIT, MSG_PEEK, MSG_TRUNC, SOCK_STREAM};
+use libc::{MSG_DONTWAIT, MSG_OOB, MSG_PEEK, MSG_TRUNC, SOCK_STREAM};
 
 use super::Action;
 use crate::channels::envelopes::Envelope;
@@ -27,7 +27,7 @@ impl Syscall<'_> {
     ) -> Result<Action, Errno> {
         assert!(!transfer.writes);
         let before = done;
-        let result = self.check_transfer(transfer, &channel).and_then(|()| match transfer.data {
+        let result = check_transfer(transfer, &channel).and_then(|()| match transfer.data {
             Data::Messages { count, has_timeout, .. } => {
                 self.read_messages(transfer, &channel, count, has_timeout, &mut done)
             }
@@ -58,7 +58,7 @@ impl Syscall<'_> {
         mut done: usize,
     ) -> Result<Action, Errno> {
         assert!(transfer.writes);
-        let result = self.check_transfer(transfer, &channel).and_then(|()| {
+        let result = check_transfer(transfer, &channel).and_then(|()| {
             if transfer.is_batch() {
                 return self
                     .for_each_message(transfer, |this, it| this.write_part(transfer, &channel, it, 0));
@@ -119,7 +119,8 @@ impl Syscall<'_> {
             Kind::Socket(_) => self.envelope_of(transfer, channel, message, done == 0)?,
             _ => Envelope::default(),
         };
-        self.write_bytes(channel, (&bytes, envelope), transfer.flags, done)
+        let is_urgent = transfer.has_flag(MSG_OOB) && length == rest;
+        self.write_bytes(channel, (&bytes, Envelope { is_urgent, ..envelope }), transfer.flags, done)
     }
 
     fn read_messages(
@@ -164,7 +165,11 @@ impl Syscall<'_> {
             may_wait: may_wait(transfer, channel),
         };
         let store = |bytes: &[u8]| message.scatter(transfer, *done, bytes).map(drop);
-        let received = channel.table().read(channel.id, request, store)?;
+        let received = if transfer.has_flag(MSG_OOB) {
+            channel.table().read_urgent(channel.id, peeks, store)?
+        } else {
+            channel.table().read(channel.id, request, store)?
+        };
         *done += received.count + if transfer.has_flag(MSG_TRUNC) { received.lost_bytes } else { 0 };
         if !is_socket {
             return Ok(());
@@ -194,19 +199,14 @@ impl Syscall<'_> {
         let source = received.source.as_deref().filter(|path| !path.is_empty());
         message.store_source(transfer, &source.map_or(Address(Vec::new()), Address::unix))
     }
+}
 
-    fn check_transfer(&mut self, transfer: &Transfer<'_>, channel: &Channel) -> Result<(), Errno> {
-        if transfer.offset.is_some() {
-            return Err(Errno(libc::ESPIPE));
-        }
-        match (channel.kind, transfer.has_flag(libc::MSG_OOB)) {
-            (Kind::Counter | Kind::Pipe(_), _) if transfer.needs_socket => Err(Errno(libc::ENOTSOCK)),
-            (Kind::Socket(SOCK_STREAM), true) => {
-                self.refuse("uses urgent data on a Unix socket", libc::EOPNOTSUPP)
-            }
-            (_, true) => Err(Errno::OPNOTSUPP),
-            (_, false) => Ok(()),
-        }
+fn check_transfer(transfer: &Transfer<'_>, channel: &Channel) -> Result<(), Errno> {
+    match channel.kind {
+        _ if transfer.offset.is_some() => Err(Errno(libc::ESPIPE)),
+        Kind::Counter | Kind::Pipe(_) if transfer.needs_socket => Err(Errno(libc::ENOTSOCK)),
+        kind if kind != Kind::Socket(SOCK_STREAM) && transfer.has_flag(MSG_OOB) => Err(Errno::OPNOTSUPP),
+        _ => Ok(()),
     }
 }
 

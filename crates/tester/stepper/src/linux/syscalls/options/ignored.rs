@@ -59,8 +59,7 @@ const EMULATED: [(c_int, &[c_int]); 4] = [
     ),
 ];
 
-/// These only tune performance, or prepare for a call that fails by itself: urgent data, broadcast or
-/// multicast.
+/// These only tune performance, or prepare for a call that fails by itself: broadcast or multicast.
 const UNOBSERVABLE: [(c_int, &[c_int]); 4] = [
     (
         SOL_SOCKET,
@@ -68,7 +67,6 @@ const UNOBSERVABLE: [(c_int, &[c_int]); 4] = [
             libc::SO_DEBUG,
             libc::SO_DONTROUTE,
             libc::SO_BROADCAST,
-            libc::SO_OOBINLINE,
             libc::SO_NO_CHECK,
             libc::SO_PRIORITY,
             libc::SO_MARK,

@@ -125,7 +125,7 @@ impl Stepper {
         let mut forks = Forks::default();
         let mut descriptors = SortedMap::new();
         let mut clones = Vec::new();
-        for id in self.kernel.processes.ids().collect::<Vec<_>>() {
+        for id in self.kernel.processes.parents_first() {
             let tracee = self.kernel.processes[&id].tracee;
             descriptors
                 .extend(self.all_descriptors(tracee).map_err(because("its files cannot be accessed"))?);

@@ -162,6 +162,10 @@ impl Descriptors {
         self.pidfds.get(&(process, number)).copied()
     }
 
+    pub(super) fn has_pidfd_for(&self, id: i32) -> bool {
+        self.pidfds.values().any(|&it| it == id)
+    }
+
     pub(crate) fn add_pidfd(&mut self, process: Tracee, number: RawFd, id: i32) {
         self.pidfds.insert((process, number), id);
     }

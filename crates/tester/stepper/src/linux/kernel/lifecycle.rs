@@ -8,6 +8,7 @@ use log::debug;
 use ovid_sorted::SortedSet;
 
 use super::credentials::Credentials;
+use super::open_files::File;
 use super::processes::{Process, Processes};
 use super::threads::{State, Task, ThreadTable};
 use super::trace_error::TraceError;
@@ -50,6 +51,21 @@ impl Kernel {
 
     pub(crate) fn has_free_slot(&self) -> bool {
         self.tasks.len() < THREADS_MAX
+    }
+
+    /// Whether something would reach a new process that got this id. On Linux, a pidfd, a terminal and the
+    /// owner of a file keep referring to the one that has ended.
+    pub(crate) fn refers_to(&self, id: i32) -> bool {
+        let is_tied = |file: &File| match file {
+            File::Terminal(end) => {
+                end.terminal().control.is_some_and(|it| [it.session, it.foreground].contains(&id))
+            }
+            file => file.owner().is_some_and(|[_, owner]| owner == id),
+        };
+        self.processes.mention(id)
+            || self.descriptors.has_pidfd_for(id)
+            || self.processes.tracees().any(|it| self.descriptors.of(it).any(|(_, file)| is_tied(file)))
+            || self.tasks.keys().any(|&slot| self.shared.slot(slot).memory.get() == id)
     }
 
     /// Adds a thread that is ready to run, and returns its slot.

@@ -3,9 +3,10 @@
 //! To the kernel, each process is a child of the stepper with one thread. The tree exists only here, so a
 //! copy of the processes can take their place.
 //!
-//! **Invariants.** The parent of a process is alive and older, or is the host's init. The parent of a zombie
-//! is alive, because init reaps its children at once. A container's first process can be init itself. It
-//! then has to reap orphans, and the parent of a process that starts from outside is 0.
+//! **Invariants.** The parent of a process is alive, or is the host's init. Ids can be reused, so their order
+//! says nothing about age. The parent of a zombie is alive, because init reaps its children at once. A
+//! container's first process can be init itself. It then has to reap orphans, and the parent of a process
+//! that starts from outside is 0.
 
 use std::ops::{Index, Range};
 use std::os::unix::process::ExitStatusExt as _;
@@ -126,7 +127,7 @@ impl Processes {
 
     /// The creator is a process and its thread. `flags` are those of `clone`.
     pub(crate) fn add_child(&mut self, (creator, thread): (i32, i32), id: i32, tracee: Tracee, flags: c_int) {
-        assert!(id > creator && self.relations(id).is_err(), "ids only grow");
+        assert!(self.relations(id).is_err(), "only a free id is used again");
         let Process { mut relations, mapping_ceiling, is_dumpable, limits, .. } = self.alive[&creator];
         if flags & libc::CLONE_PARENT == 0 {
             (relations.parent, relations.thread) = (creator, thread);
@@ -231,6 +232,13 @@ impl Processes {
         self.alive.keys().copied()
     }
 
+    /// The same, with each process after its parent.
+    pub(crate) fn parents_first(&self) -> Vec<i32> {
+        let mut ids: Vec<i32> = self.ids().collect();
+        ids.sort_by_cached_key(|&id| self.ancestors(id).count());
+        ids
+    }
+
     pub(crate) fn zombies(&self) -> impl Iterator<Item = Zombie> {
         self.zombies.iter().copied()
     }
@@ -279,6 +287,7 @@ impl Processes {
     /// Whether an id still stands for a process, a zombie, a group, a session or a parent's thread.
     pub(crate) fn mention(&self, id: i32) -> bool {
         self.all().any(|(own, it)| [own, it.group, it.session, it.thread].contains(&id))
+            || self.alive.values().any(|it| it.hung_up_group == Some(id))
     }
 
     /// Of a process or a zombie.
@@ -497,6 +506,14 @@ mod tests {
         processes.remove(12, 0, |_| false);
         assert_eq!(processes.children(10).count(), 0);
         assert_eq!(processes.children(INIT).collect::<Vec<_>>(), [10, 13]);
+    }
+
+    #[test]
+    fn a_child_can_have_a_lower_id_than_its_parent() {
+        let mut processes = family();
+        processes.remove(12, 0, |_| true);
+        processes.add_child((13, 13), 12, Tracee(14), SIGCHLD);
+        assert_eq!(processes.parents_first(), [10, 11, 13, 12]);
     }
 
     #[test]

@@ -75,8 +75,7 @@ impl Syscall<'_> {
             self.kernel.fork(self.call, kept, in_parent)?
         };
         let reuses_id = self.kernel.program.variation.reuses_ids && !has(CLONE_THREAD);
-        let processes = &self.kernel.processes;
-        let reused = self.kernel.ids.latest_freed().find(|&id| reuses_id && !processes.mention(id));
+        let reused = self.kernel.ids.latest_freed().find(|&id| reuses_id && !self.kernel.refers_to(id));
         let id = self.kernel.ids.add(tracee, reused);
         let mut task = Task::new(id, parent, tracee);
         task.credentials.clone_from(&self.kernel.task().credentials);

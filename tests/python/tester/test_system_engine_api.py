@@ -169,10 +169,18 @@ class Requests(WithSuite):
     def test_a_suite_without_such_a_library_gets_no_daemon(self):
         (self.folder / "requirements.txt").unlink()
         self.script(f"same(os.environ['DOCKER_HOST'], {self.variables['DOCKER_HOST']!r})")
+        self.put("Shop.csproj", '<PackageReference Include="Testcontainers" />')
+        self.script("same(call('GET', '/containers/json'), [])")
 
     def test_the_reaper_removes_what_a_client_has_left(self):
         self.script("""
-            _, address = start("testcontainers/ryuk:0.8.1", 8080)
+            own, address = start("testcontainers/ryuk:0.8.1", 8080)
+            # Testcontainers for Go looks for the port from inside.
+            probe = ["bash", "-c", "grep -qi :1f90 /proc/net/tcp && </dev/tcp/localhost/8080"]
+            probe = call("POST", f"/containers/{own}/exec", {"Cmd": probe})["Id"]
+            call("POST", f"/exec/{probe}/start", {"Detach": True})
+            time.sleep(1)
+            same(call("GET", f"/exec/{probe}/json")["ExitCode"], 0)
             start("app", Labels={"session": "1"})
             kept, _ = start("app", Labels={"session": "2"})
             with socket.create_connection(address) as reaper:

@@ -60,27 +60,46 @@ fn names_library(project: &Path) -> bool {
 fn may_name_library(name: &str) -> bool {
     let (stem, ending) = name.rsplit_once('.').unwrap_or((name, ""));
     let is_test = stem.contains("test") || stem.contains("spec");
-    MANIFESTS.contains(&name) || stem.contains("requirements") || is_test && SOURCES.contains(&ending)
+    let is_manifest =
+        MANIFESTS.contains(&name) || MANIFEST_ENDINGS.contains(&ending) || stem.contains("requirements");
+    is_manifest || is_test && SOURCES.contains(&ending)
 }
 
 const ARCHIVE: &str = "images.tar";
 const COUNT: u32 = 32;
-const SIGNS: [&str; 6] =
-    ["testcontainers", "docker.from_env", "DockerClient", "dockerode", "docker-java", "ory/dockertest"];
-const MANIFESTS: [&str; 11] = [
+const SIGNS: [&str; 8] = [
+    "testcontainers",
+    "Testcontainers",
+    "docker.from_env",
+    "DockerClient",
+    "dockerode",
+    "docker-java",
+    "Docker.DotNet",
+    "ory/dockertest",
+];
+const MANIFESTS: [&str; 19] = [
     "build.gradle",
     "build.gradle.kts",
+    "build.sbt",
     "cargo.toml",
+    "composer.json",
+    "deno.json",
+    "deps.edn",
+    "gemfile",
     "go.mod",
     "libs.versions.toml",
+    "mix.exs",
     "package.json",
+    "packages.config",
     "pipfile",
     "pom.xml",
+    "project.clj",
     "pyproject.toml",
     "setup.cfg",
     "setup.py",
 ];
-const SOURCES: [&str; 7] = ["cjs", "java", "js", "kt", "mjs", "py", "ts"];
+const MANIFEST_ENDINGS: [&str; 6] = ["cabal", "csproj", "fsproj", "gemspec", "props", "vbproj"];
+const SOURCES: [&str; 12] = ["cjs", "cs", "go", "java", "js", "kt", "mjs", "php", "py", "rb", "scala", "ts"];
 const FOREIGN: [&str; 5] = ["__pycache__", "build", "node_modules", "target", "vendor"];
 const ENTRIES_MAX: usize = 2000;
 const BYTES_MAX: u64 = 256 << 10;

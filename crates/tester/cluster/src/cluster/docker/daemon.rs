@@ -68,6 +68,11 @@ pub(super) struct Reaper {
     pub(super) disconnections: usize,
 }
 
+impl Reaper {
+    /// Inside its container.
+    pub(super) const PORT: u16 = 8080;
+}
+
 /// A file or folder with its relative path and its `st_mode`. A folder precedes its entries.
 pub(super) type Item = (PathBuf, u32, Vec<u8>);
 

@@ -7,7 +7,7 @@ use ovid_images::compose::subnet_of;
 use ovid_images::container::Restart;
 
 use super::Refusal;
-use super::daemon::{Entry, SIGKILL};
+use super::daemon::{Entry, Reaper, SIGKILL};
 use super::request::{Change, Create, Position, Stop};
 use crate::cluster::mailbox::Reply;
 use crate::cluster::tasks::Context;
@@ -192,6 +192,10 @@ impl Cluster<'_> {
                 &recipe.hostname,
                 recipe.container.as_ref(),
             )?;
+            if self.docker.containers[place].reaper.is_some() {
+                // Testcontainers for Go waits until a command inside the container finds the port.
+                self.engine.call(host, move |engine| engine.listen(host, Reaper::PORT));
+            }
             if is_new {
                 self.write_uploads(place)?;
             }

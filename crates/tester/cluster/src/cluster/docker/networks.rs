@@ -10,7 +10,7 @@ use ovid_engine::Attachment;
 use ovid_images::compose::{self, Service};
 
 use super::Refusal;
-use super::daemon::{Daemon, Endpoint, Entry, Network, SHORT_ID, id_of, is_name};
+use super::daemon::{Daemon, Endpoint, Entry, Network, Reaper, SHORT_ID, id_of, is_name};
 use super::request::NetworkVerb;
 use crate::blueprint::Blueprint;
 use crate::cluster::Cluster;
@@ -270,6 +270,9 @@ impl Cluster<'_> {
             (self.docker.containers[place].host, self.docker.containers[place].ports.clone());
         let (all, is_reaper) = (self.hosts(), self.docker.containers[place].reaper.is_some());
         self.engine.call((target, ports.clone(), is_reaper, is_open), move |engine| {
+            if is_reaper && !is_open {
+                engine.stop_listening(target, Reaper::PORT);
+            }
             for &host in all.iter().filter(|&&host| !hosts::is_server(host)) {
                 for &(outer, inner) in &ports {
                     match (is_reaper, is_open) {

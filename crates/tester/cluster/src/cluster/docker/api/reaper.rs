@@ -1,7 +1,7 @@
 //! Stands in for Ryuk, the container by which Testcontainers cleans up after a test process that has ended.
 //!
 //! Its container only prints the line for which the libraries wait. The cluster itself serves its published
-//! port on the test's hosts, so no fault comes between them.
+//! port on the test's hosts, so no fault comes between them. The port is also open inside the container.
 
 use std::time::Duration;
 
@@ -19,7 +19,11 @@ impl Context<'_> {
             .containers
             .iter()
             .rposition(|it| it.reaper.is_some() && it.ports.iter().any(|&(outer, _)| outer == port));
-        let place = place.expect("only a reaper has such a port");
+        let Some(place) = place else {
+            // A command inside the container has probed the port.
+            self.cluster().hang_up(client);
+            return Ok(());
+        };
         self.cluster().reaper(place).connections += 1;
         while let Some(line) = self.read_through(client, b"\n").await {
             let filter: Vec<_> = form_urlencoded::parse(line.trim_ascii()).into_owned().collect();

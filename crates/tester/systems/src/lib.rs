@@ -9,8 +9,8 @@
 //! that outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`]
 //! and [`reports`] present the outcome, with the command for its [`replay`] and the [`coverage`] of the
 //! seeds. The [`flakiness`] of a suite's tests says which of them are [`steady`], and gives the others a
-//! [`ranking`]. A suite can also run on [`linux`] itself. Faults for a test's own containers need a
-//! [`census`] first. None of them shows the test's [`secrets`].
+//! [`ranking`]. Until then, [`notices`] name them. A suite can also run on [`linux`] itself. Faults for a
+//! test's own containers need a [`census`] first. None of them shows the test's [`secrets`].
 
 mod args;
 mod attempt;
@@ -30,6 +30,7 @@ mod folders;
 mod junit;
 mod linux;
 mod machines;
+mod notices;
 mod outline;
 mod paces;
 mod ranking;
@@ -63,6 +64,7 @@ use ovid_suites::Catalog;
 pub use self::args::SystemArgs;
 use self::coverage::Reach;
 use self::evidence::Gap;
+use self::notices::Notices;
 use self::reports::{Outcome, Plan, Summary};
 use self::run::{Recording, Session};
 use self::sweep::{BetweenSeeds, Tally};
@@ -161,8 +163,15 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     let system = session.subject;
     let (seeds, Shard { index, count }) = (args.search(), args.shard);
     ensure!(seeds.own_count() > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
-    let catalog = Catalog::default();
-    let summarise = |run: &Recording| Summary::of(args, system, &catalog, run);
+    let (catalog, notices) = (Catalog::default(), Notices::default());
+    // Otherwise the report follows at once.
+    let has_later_work = args.seed_count() > 1 || !session.settings.shrink_limit.is_zero();
+    let summarise = |run: &Recording| {
+        if has_later_work {
+            notices.announce(args, system, run);
+        }
+        Summary::of(args, system, &catalog, run)
+    };
 
     let (checks, recurrence) = saved::check_all(args, session)?;
     let (mut summaries, mut runs, mut remarks) = (Vec::new(), None, Vec::new());

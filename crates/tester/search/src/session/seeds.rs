@@ -165,7 +165,10 @@ impl<S: Subject, T: Send, F: Fn(&Recorded<S>) -> T + Sync> Search<'_, S, F> {
         let ends_search = |offset, run: &Recorded<S>| {
             let has_passed = run.validity == Validity::Valid;
             let must_end = !run.is_complete || ends_at_failure && !has_passed;
-            let (summary, mut results) = ((self.summarise)(run), lock(&results));
+            // The subject may print a note on a failure.
+            let summarise = || (self.summarise)(run);
+            let summary = if has_passed { summarise() } else { bar.suspend(summarise) };
+            let mut results = lock(&results);
             results.insert(offset, summary);
             if session.settings.logs_progress && bar.is_hidden() && !must_end {
                 let result = if has_passed { "shows no violation" } else { "does not pass" };

@@ -40,8 +40,10 @@ static BOTH: Barrier = Barrier::new(2);
 }
 """
 GO = """package a
-import ("fmt"; "testing")
-func TestPlain(t *testing.T) {}
+import ("fmt"; "os"; "testing")
+func TestPlain(t *testing.T) {
+    if name, _ := os.ReadFile(fmt.Sprint("/proc/", os.Getppid(), "/comm")); string(name) != "go\\n" { t.Fail() }
+}
 func TestNoisy(t *testing.T) {
     fmt.Println("=== RUN VOTE ===\\n--- FAIL: ping to 2")
     t.Log("it printed:\\n--- FAIL: TestPlain (0.00s)")
@@ -76,6 +78,18 @@ RETRIES = """from _pytest.runner import runtestprotocol
 def pytest_runtest_protocol(item, nextitem):
     runtestprotocol(item, log=False, nextitem=nextitem)
     item._initrequest()
+"""
+PERL = {
+    "t/sums.t": "use Test::More tests => 3; ok(!$ENV{PERL5OPT}); is(2, 3, 'carries'); TODO: { local $TODO = 1; fail }",
+    "t/dies.t": "use Test::More; pass; die 'no database';",
+    "t/later.t": "use Test::More skip_all => 'offline';",
+}
+# It calls the hooks as Mocha does for a test with a second try, and writes the XML of the last.
+MOCHA_WITH_XML = """const { mochaHooks } = require(process.argv.find((it) => it.startsWith("--require=")).slice(10));
+const currentTest = { title: "counts", parent: { fullTitle: () => "vote" }, state: "passed", currentRetry: () => 1 };
+mochaHooks.afterEach.call({ currentTest });
+const broken = "<testcase name='broken'><failure/></testcase>";
+require("fs").writeFileSync("r.xml", `<testsuite><testcase classname='vote' name='counts'/>${broken}</testsuite>`);
 """
 # It emits the events that Mocha does for a test with a second try.
 MOCHA = """const runner = new (require("events"))();
@@ -155,9 +169,11 @@ class Runners(WithSuite):
         self.require("go")
         self.put("go.mod", "module example\ngo 1.18\n")
         self.put("a/a_test.go", GO)
+        self.put("a/other_test.go", 'package a_test\nimport "testing"\nfunc TestPlain(*testing.T) {}\n')
         self.put("b/b_test.go", 'package b\nimport "testing"\nfunc TestMain(*testing.M) {}\n')
         found = self.once("--", "go", "test", "./...", status=0)
-        self.assertEqual(found, {"a.TestPlain": "passed", "a.TestNoisy": "passed", "b.TestMain": "skipped"})
+        passed = dict.fromkeys(["a.TestPlain", "a.TestNoisy", "a.TestPlain[2]"], "passed")
+        self.assertEqual(found, {**passed, "b.TestMain": "skipped"})
 
     def test_cargos_tests_run_as_under_cargo(self):
         self.require("cargo")
@@ -200,6 +216,24 @@ class Runners(WithSuite):
         self.assertEqual(self.once("--", "./all", status=1), expected)
         self.put("system.toml", "[test]\nsuite = 'pytest-3 --junitxml r.xml'\nresults = 'r.xml'")
         self.assertEqual(self.once(status=1)["test_a.py::test_a"], "failed")
+        self.put("mocha/bin/mocha.js", MOCHA_WITH_XML)
+        self.put("all", "#!/bin/sh\nnode mocha/bin/mocha.js\n")
+        self.put("system.toml", "[test]\nsuite = './all'\nresults = 'r.xml'")
+        self.assertEqual(self.once(status=1), {"vote.counts": "failed", "broken": "failed"})
+
+    def test_perls_harness_reports_each_point_of_each_file(self):
+        self.require("prove")
+        for name, text in PERL.items():
+            self.put(name, text)
+        self.put("all", "#!/bin/sh\nperl -MTest::Harness -e 'runtests(@ARGV)' t/*.t | tail -1\n")
+        report = self.search("--holds", 0, "--", "./all", status=1, seeds=1)
+        expected = {"t/sums.t[1]": "passed", "t/sums.t[2]": "failed", "t/sums.t[3]": "skipped"}
+        expected.update({"t/dies.t[1]": "passed", "t/dies.t[2]": "failed", "t/later.t": "skipped"})
+        self.assertEqual(verdicts(report), expected)
+        messages = {test["name"]: test["message"] for test in report["tests"]}
+        self.assertRegex(messages["t/sums.t[2]"], r"(?s)got: '2'.*not ok 2 - carries")
+        self.assertIn("no database", messages["t/dies.t[2]"])
+        self.assertEqual(self.once("--test", "t/later.t", "--", "prove", "-v", status=2), {"t/later.t": "skipped"})
 
     def test_build_tools_behind_a_script_run_and_name_their_tests(self):
         xml = "<testsuite><testcase classname='A' name='b'/></testsuite>"
@@ -212,3 +246,6 @@ class Runners(WithSuite):
         self.put("all", "#!/bin/sh\n./gradlew build && go test ./...\n")
         with mock.patch.dict(os.environ, PATH=f"{self.folder}/bin:{os.environ['PATH']}"):
             self.assertEqual(self.once("--", "./all", status=0), {"A.b": "passed", "TestA": "passed"})
+            # The filter hides both the test and the exit status.
+            self.put("bin/go", f'#!/bin/sh\nprintf "{verbose.replace("PASS", "FAIL")}"; exit 1\n')
+            self.assertEqual(self.once("--", "sh", "-c", "go test | wc", status=1), {"TestA": "failed"})

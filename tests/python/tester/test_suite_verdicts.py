@@ -66,6 +66,8 @@ class Verdicts(WithSuite):
         self.assertEqual(verdicts(report)["test_t.T.test_flaky"], "failed")
         self.assertEqual(self.saved(), [])
         self.assertIn("add --compare", self.text)
+        # The notice on standard error precedes the other seeds.
+        self.assertRegex(self.text, r"(?s)seed 1 fails in test_t.T.test_broken.*1 != 2.*running the other seeds")
         self.assertIn("Result: INVALID, with a failure in 8 of 8 seeds.", self.text)
 
     def test_a_few_seeds_call_no_test_steady(self):
@@ -113,6 +115,13 @@ class Verdicts(WithSuite):
         names = [f"test_t.T.test_{name}" for name in ("broken", "multicast", "wrong")]
         self.assertEqual([found[name] for name in names], ["failed", "unknown", "failed"])
         self.assertIn("joins a multicast group", self.text)
+
+    def test_a_refused_call_hides_no_other_failure_in_tap(self):
+        lines = "print('1..3\\nnot ok 1 - early', flush=True)", "__import__('ctypes').CDLL(None).msgget(0, 0o600)"
+        lines += "print('not ok 2 - queue', flush=True)", "print('not ok 3 - late', flush=True)"
+        self.put("tap.py", "\n".join(lines))
+        found = verdicts(self.search("--", UNITTEST[0], "tap.py", status=1, seeds=1))
+        self.assertEqual(found, {"early": "failed", "queue": "unknown", "late": "failed"})
 
     def test_a_missing_call_excuses_only_a_test_that_names_its_error(self):
         openat2 = """    def test_missing(self):

@@ -9,7 +9,7 @@ use crate::reading::{Mark, Outcome, Reading};
 /// Reads lines such as `    Start 1: name` and `1/2 Test #1: name ....   Passed`.
 pub(crate) fn add_tries(reading: &mut Reading, output: &Output) {
     let (mut names, mut ends) = (SortedMap::new(), Vec::new());
-    for (place, line) in output.lines().enumerate() {
+    for (place, line) in output.plain_lines().enumerate() {
         if line.contains("% tests passed") {
             // Whatever the lines look like, no test is left at the summary.
             reading.unfinished.retain(|name| !names.values().any(|it| it == name));

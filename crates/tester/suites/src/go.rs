@@ -1,13 +1,15 @@
 //! Reads the verbose output of `go test` and of its binaries. A subtest counts as a part of its parent.
 //!
 //! Since Go 1.20, a binary can mark its own lines, so that no output of a test is taken for one. Without
-//! marks, a line counts only if it has the exact form.
+//! marks, a line counts only if it has the exact form. The output of `-json` needs no marks.
 
 use std::path::Path;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_shell::Word;
 
-use crate::output::{Output, Tail};
+use crate::go_json::Event;
+use crate::output::{Output, Tail, without_colours};
 use crate::reading::{Mark, Outcome, Reading};
 
 /// The output of one binary.
@@ -43,15 +45,27 @@ pub(crate) fn verbose_flag(has_marks: bool) -> &'static str {
     if has_marks { "-test.v=test2json" } else { "-test.v" }
 }
 
+/// `arguments` are those that the command `go` gives to a binary.
+pub(crate) fn runs_each_test_once(arguments: &[Word]) -> bool {
+    let last = |flag| arguments.iter().rev().find_map(|word| word.text.strip_prefix(flag));
+    last("-test.count=").is_none_or(|it| it == "1") && last("-test.cpu=").is_none()
+}
+
+/// Makes the shell that calls a binary look like the command `go`, which a test may expect as its parent.
+pub(crate) fn below_tool(call: &str) -> String {
+    format!("{{ printf go 2>/dev/null >/proc/$$/comm || :; }} && {call}; exit")
+}
+
 /// The script that stands in for `go`. It adds `flags` to each `go test`.
 pub(crate) fn wrapper(flags: &str) -> String {
-    format!("{}{flags}\n", include_str!("reporters/go.sh").trim_end())
+    include_str!("reporters/go.sh").replace(" # flags", flags)
 }
 
 /// Whether a script's output has results of Go. Many other programs print `PASS` too.
 pub(crate) fn is_in(output: &Output) -> bool {
-    output.lines().any(|line| {
-        named(&line, "=== RUN   ").is_some()
+    output.plain_lines().any(|line| {
+        Event::parse(&line).is_some()
+            || named(&line, "=== RUN   ").is_some()
             || result(&line).is_some()
             || line.starts_with("FAIL\t")
             || line.starts_with("ok  \t") && line.contains("\t(cached)")
@@ -62,6 +76,8 @@ pub(crate) fn is_in(output: &Output) -> bool {
 pub(crate) fn read(output: &Output, names_packages: bool) -> Reading {
     let mut packages = Vec::new();
     let mut package = Package::default();
+    // The packages whose JSON has begun, and has not ended.
+    let mut open = SortedMap::<String, Package>::new();
     let has_marks = !names_packages && output.lines().any(|line| line.contains("\x16=== RUN   "));
     for (place, line) in output.lines().enumerate() {
         package.line = (!names_packages).then_some(Mark::Line(place));
@@ -69,25 +85,19 @@ pub(crate) fn read(output: &Output, names_packages: bool) -> Reading {
             package.take_marked(&line);
             continue;
         }
-        let summary = line.strip_prefix("ok  \t").or_else(|| line.strip_prefix("FAIL\t"));
-        let Some(summary) = summary.filter(|_| names_packages) else {
+        let line = without_colours(line);
+        if let Some(event) = Event::parse(&line).filter(|_| names_packages) {
+            if open.entry(event.package.clone()).or_default().take_event(&event) {
+                // As in the verbose output, a package without test files does not count.
+                packages.extend(open.remove(&event.package).filter(|_| event.action != "skip"));
+            }
+        } else if names_packages && package.take_summary(&line) {
+            packages.push(std::mem::take(&mut package));
+        } else {
             package.take(&line);
-            continue;
-        };
-        if summary.contains("\t(cached)") {
-            if package.reading.tests.is_empty() {
-                package.reading.add("(cached)", Outcome::Skipped, "");
-            }
-            for test in &mut package.reading.tests {
-                test.outcome = Outcome::Skipped;
-                "Go printed a cached result; pass -count=1".clone_into(&mut test.message);
-            }
-        } else if line.starts_with("FAIL") {
-            package.end(false);
         }
-        package.name = summary.split_whitespace().next().map(str::to_owned);
-        packages.push(std::mem::take(&mut package));
     }
+    packages.extend(open.into_values());
     if packages.is_empty() || !package.outputs.is_empty() {
         packages.push(package);
     }
@@ -98,6 +108,40 @@ pub(crate) fn read(output: &Output, names_packages: bool) -> Reading {
         all.append(&prefix.unwrap_or_default(), package.finish());
     }
     all
+}
+
+/// `copy` is what [`wrapper`] has seen go into a pipe or a file. A filter may have passed on only some of it,
+/// so `output` counts only for the results of other tests.
+pub(crate) fn read_with_copy(output: &Output, copy: &str) -> Reading {
+    let mut reading = read(&copy.into(), true);
+    let function = |name: &str| name.rsplit('.').next().unwrap_or(name).to_owned();
+    let known: SortedSet<_> = reading.tests.iter().map(|test| function(&test.name)).collect();
+    let others = read(output, true).tests.into_iter().filter(|test| !known.contains(&function(&test.name)));
+    reading.tests.extend(others);
+    reading
+}
+
+/// For a text that quotes the output of a binary.
+pub(crate) fn remove_marks(text: &mut String) {
+    text.retain(|it| !MARKS.contains(&it));
+}
+
+/// Splits a line at its marks. Since Go 1.27, two others enclose an error, and ESC escapes all of them and
+/// itself in what a test logs.
+fn pieces(line: &str) -> Vec<String> {
+    let (mut pieces, mut piece) = (Vec::new(), String::new());
+    let mut characters = line.chars().peekable();
+    while let Some(character) = characters.next() {
+        if character == ESCAPE {
+            piece.push(characters.next_if(|it| *it == ESCAPE || MARKS.contains(it)).unwrap_or(ESCAPE));
+        } else if character == MARK {
+            pieces.push(std::mem::take(&mut piece));
+        } else if !MARKS.contains(&character) {
+            piece.push(character);
+        }
+    }
+    pieces.push(piece);
+    pieces
 }
 
 /// Reads the output of `-list`. Benchmarks are left out, since they do not run by default.
@@ -123,9 +167,59 @@ pub(crate) fn read_list(output: &Output) -> Reading {
 
 impl Package {
     fn take_marked(&mut self, line: &str) {
-        let mut pieces = line.split(MARK);
-        pieces.next().filter(|text| !text.is_empty()).into_iter().for_each(|text| self.print(text));
+        let mut pieces = pieces(line).into_iter().map(without_colours);
+        if let Some(text) = pieces.next().filter(|text| !text.is_empty()) {
+            self.print(&text);
+        }
         pieces.for_each(|own| self.take(own.trim_start()));
+    }
+
+    /// Returns whether the package has ended.
+    fn take_event(&mut self, Event { action, package, test, output }: &Event) -> bool {
+        self.name.get_or_insert_with(|| package.clone());
+        let output = without_colours(output.trim_end_matches('\n').to_owned());
+        match (action.as_str(), test) {
+            ("output", None) => {
+                if !self.take_summary(&output) {
+                    self.take(&output);
+                }
+            }
+            // The other actions repeat Go's own lines.
+            ("output", Some(_)) if ["=== ", "--- "].iter().any(|it| output.trim_start().starts_with(it)) => {}
+            ("output", Some(name)) => {
+                parent(name).clone_into(&mut self.current);
+                self.print(&output);
+            }
+            ("run" | "pause" | "cont", Some(name)) => {
+                self.take(&format!("=== {:6}{name}", action.to_uppercase()));
+            }
+            ("pass" | "fail" | "skip", Some(name)) => {
+                self.take(&format!("--- {}: {name} (0s)", action.to_uppercase()));
+            }
+            ("pass" | "fail" | "skip", None) => return true,
+            _ => {}
+        }
+        false
+    }
+
+    /// Returns whether the line is the one with which the command `go` ends a package.
+    fn take_summary(&mut self, line: &str) -> bool {
+        let Some(summary) = line.strip_prefix("ok  \t").or_else(|| line.strip_prefix("FAIL\t")) else {
+            return false;
+        };
+        if summary.contains("\t(cached)") {
+            if self.reading.tests.is_empty() {
+                self.reading.add("(cached)", Outcome::Skipped, "");
+            }
+            for test in &mut self.reading.tests {
+                test.outcome = Outcome::Skipped;
+                "Go printed a cached result; pass -count=1".clone_into(&mut test.message);
+            }
+        } else if line.starts_with("FAIL") {
+            self.end(false);
+        }
+        self.name = summary.split_whitespace().next().map(str::to_owned);
+        true
     }
 
     fn take(&mut self, line: &str) {
@@ -225,6 +319,10 @@ fn result(line: &str) -> Option<(&str, Outcome)> {
 }
 
 /// A binary puts this in front of its own lines.
-pub(crate) const MARK: char = '\x16';
+const MARK: char = '\x16';
+const MARKS: [char; 3] = [MARK, '\x0f', '\x0e'];
+const ESCAPE: char = '\x1b';
+/// The file to which [`wrapper`] copies the output that a script redirects.
+pub(crate) const COPY: &str = "go-output";
 const RESULTS: [(&str, Outcome); 3] =
     [("--- FAIL: ", Outcome::Failed), ("--- SKIP: ", Outcome::Skipped), ("--- PASS: ", Outcome::Passed)];

@@ -25,7 +25,10 @@ pub(crate) fn read(xml: &str) -> anyhow::Result<Reading> {
                 depth += 1;
                 let outcome = outcome_of(&element);
                 is_in_result = outcome.is_some();
-                is_in_output = element.local_name().as_ref() == "system-out";
+                is_in_output = matches!(element.local_name().as_ref(), "system-out" | "system-err");
+                if is_in_output && !output.is_empty() {
+                    text.push('\n');
+                }
                 if element.local_name().as_ref() == "testcase" {
                     ensure!(case.replace(begin(&element)?).is_none(), "a testcase is inside another");
                 } else if let Some((case, outcome)) = case.as_mut().zip(outcome) {

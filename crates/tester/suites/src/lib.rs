@@ -2,9 +2,10 @@
 //!
 //! Before the first seed, its command becomes a list of [`Part`]s by [`preparation`]: a known [`runner`] is
 //! told to report every test, and compiling happens once. A part that has ended gives a [`Reading`], from the
-//! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML, from [`tap`],
-//! from an autograder for [`gradescope`] or from a script's [`verdicts`]. Its [`timeline`] says what may have
-//! made a test fail. [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
+//! output of [`go`], [`libtest`] or [`automake`], from [`reporters`] inside interpreters, from [`junit`] XML,
+//! from [`tap`], from an autograder for [`gradescope`] or from a script's [`verdicts`]. Its [`timeline`] says
+//! what may have made a test fail. [`Progress`] judges the readings of one seed, and [`totals`] each test
+//! over all seeds.
 //!
 //! A run may have another [`order`] of the tests, which fills the [`slots`] of its commands. The [`output`]
 //! of a part is read as a stream. A [`watchdog`] ends a part that makes no progress, and a [`catalog`] keeps
@@ -16,9 +17,11 @@
 //! its own end. A failure outranks any other report about the same test. An exit status alone passes a
 //! test only if no known runner has started.
 
+mod automake;
 mod catalog;
 mod ctest;
 mod go;
+mod go_json;
 mod go_plan;
 mod gradescope;
 mod java;

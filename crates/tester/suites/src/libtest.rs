@@ -14,7 +14,7 @@ use crate::reading::{Outcome, Reading};
 pub(crate) fn read(output: &Output, list: &str, is_serial: bool) -> Reading {
     let planned: Vec<_> = list.lines().filter_map(|line| line.strip_suffix(": test")).collect();
     let mut all = Reading::default();
-    let mut lines = output.lines();
+    let mut lines = output.plain_lines();
     while let Some((count, is_shuffled)) = lines.find_map(|line| announcement(&line)) {
         all.is_shuffled |= is_shuffled;
         let planned = if planned.len() == count { &planned[..] } else { &[] };

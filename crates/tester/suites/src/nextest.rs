@@ -5,11 +5,11 @@ use ovid_agent::sorted::SortedSet;
 use crate::output::Output;
 use crate::reading::{Outcome, Reading};
 
-/// Reads lines such as `   FLAKY 2/3 [   0.024s] (1/9) binary module::test` from standard error. Any other
-/// failure shows in the exit status. A test that has not ended is named only once it is slow.
-pub(crate) fn add_results(reading: &mut Reading, errors: &Output) {
+/// Reads lines such as `   FLAKY 2/3 [   0.024s] (1/9) binary module::test`. Any other failure shows in the
+/// exit status. A test that has not ended is named only once it is slow.
+pub(crate) fn add_results(reading: &mut Reading, output: &Output) {
     let mut slow = SortedSet::new();
-    for line in errors.lines().skip_while(|line| !line.contains("Nextest run ID")) {
+    for line in output.plain_lines().skip_while(|line| !line.contains("Nextest run ID")) {
         let Some((status, rest)) = line.split_once(" [") else { continue };
         let Some((_, rest)) = rest.split_once("s] ") else { continue };
         let (outcome, message) = match status.split_whitespace().collect::<Vec<_>>()[..] {

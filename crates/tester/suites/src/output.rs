@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read as _};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use ovid_shell::excerpt;
 use regex_lite::Regex;
@@ -43,6 +44,11 @@ impl Output {
             line.truncate(text.map_or(line.len(), str::len));
             line
         })
+    }
+
+    /// Its lines without a terminal's colours.
+    pub(crate) fn plain_lines(&self) -> impl Iterator<Item = String> {
+        self.lines().map(without_colours)
     }
 
     /// All of it, for a format that is one document.
@@ -137,6 +143,12 @@ pub fn read_report(file: impl io::Read) -> io::Result<String> {
         }
     }
     Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+pub(crate) fn without_colours(line: String) -> String {
+    static COLOUR: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new("\x1b(?:\\[[0-9;]*m|\\(B)").expect("it is valid"));
+    if line.contains('\x1b') { COLOUR.replace_all(&line, "").into_owned() } else { line }
 }
 
 /// The start of the line that has this byte.

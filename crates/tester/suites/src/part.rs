@@ -10,11 +10,13 @@ use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult, f
 use crate::runner::{self, Format};
 use crate::slots::{self, Template};
 use crate::{
-    FOLDER, Suite, ctest, go, go_plan, gradescope, java, junit, libtest, nextest, reporters, tap, verdicts,
+    FOLDER, Suite, automake, ctest, go, go_plan, gradescope, java, junit, libtest, nextest, reporters, tap,
+    verdicts,
 };
 
 /// One command of a suite.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct Part {
     pub(crate) command: Command,
     pub(crate) template: Template,
@@ -33,6 +35,9 @@ pub struct Part {
     pub(crate) binary: Option<PathBuf>,
     /// The tests of that binary, if it is Go's and they are known.
     pub(crate) go_plan: Vec<String>,
+    /// Whether a name that it reports twice belongs to two tests. A Go package and its external tests may each
+    /// have a function of one name.
+    pub(crate) has_namesakes: bool,
     /// Whether it needs the wrapper of `go` there.
     pub(crate) wraps_go: bool,
     /// Whether a case fails unless its runner reports a test that has passed.
@@ -147,6 +152,7 @@ impl Part {
             prefix: String::new(),
             binary: None,
             go_plan: Vec::new(),
+            has_namesakes: false,
             wraps_go: false,
             needs_report: false,
             old_reports: Vec::new(),
@@ -246,7 +252,7 @@ impl Part {
         {
             ending.unquoted_output().trim().clone_into(&mut test.message);
         }
-        reading.tests.iter_mut().for_each(|test| test.message.retain(|it| it != go::MARK));
+        reading.tests.iter_mut().for_each(|test| go::remove_marks(&mut test.message));
         if reading.tests.is_empty() && !reading.has_ended {
             doubt = doubt.or_else(|| Some(explain_silence(self, &reading, suite)));
         } else if reading.has_silent_runner && !suite.is_implied {
@@ -276,9 +282,11 @@ impl Part {
         printed: &[Output; 2],
     ) -> io::Result<(Reading, Option<String>)> {
         let (mut reading, mut doubt, output) = (Reading::default(), None, &printed[0]);
+        let go_copy = if self.wraps_go { outputs.suite_file(go::COPY)? } else { String::new() };
         for &format in &self.formats {
             let mut found = match format {
                 Format::Events => reporters::read(&outputs.suite_file(reporters::EVENTS)?),
+                Format::Go if !go_copy.is_empty() => go::read_with_copy(output, &go_copy),
                 Format::Go if matches!(self.source, Source::Script) && !go::is_in(output) => continue,
                 Format::Go | Format::GoBinary => go::read(output, format == Format::Go),
                 Format::Libtest => libtest::read(output, &outputs.suite_file(libtest::LIST)?, !suite.is_bare),
@@ -296,10 +304,14 @@ impl Part {
                         matches!(self.source, Source::Script) || !reading.has_ended && !suite.is_graded;
                     ctest::add_tries(&mut reading, output);
                     if lacks_xml {
-                        nextest::add_results(&mut reading, &printed[1]);
+                        // A script may have redirected its standard error.
+                        for stream in printed {
+                            nextest::add_results(&mut reading, stream);
+                        }
                     }
                     continue;
                 }
+                Format::Automake => automake::read(output, |log| first_written(outputs, &[log.to_owned()]))?,
                 // Any script may have a file of this name for another purpose.
                 Format::Gradescope if reading.is_empty() => {
                     let json = first_written(outputs, &gradescope::PATHS.map(PathBuf::from))?;
@@ -317,6 +329,9 @@ impl Part {
             }
             if !self.go_plan.is_empty() {
                 go_plan::count_not_run(&mut found, &self.go_plan);
+            }
+            if self.has_namesakes {
+                found.number_repeats();
             }
             reading.append(&self.prefix, found);
         }
@@ -391,7 +406,8 @@ impl Part {
         }
         let error = reading.error.as_ref().map_or_default(|error| format!(". {error}"));
         let noun = if suite.is_implied { "command" } else { "suite" };
-        let (waits, output) = (reading.describe_waits(ending), ending.output.replace(go::MARK, ""));
+        let (waits, mut output) = (reading.describe_waits(ending), ending.output.clone());
+        go::remove_marks(&mut output);
         let text = format!("The {noun} `{}` gave {}{error}{waits}{output}", self.title, ending.how);
         Some(Failure { text, symptom: ending.symptom(&self.command) })
     }
@@ -402,7 +418,8 @@ pub fn is_report(path: &Path, results: &Path) -> bool {
     path == results || path.parent() == Some(results) && junit::is_xml(path)
 }
 
-/// Whether a file is a report that a runner was asked for, or is in a folder for reports of Maven or Gradle.
+/// Whether a file is a report that a runner was asked for, or is in a folder for reports of Maven, Gradle
+/// or Meson.
 pub fn is_runner_report(path: &Path) -> bool {
     let is_in = |name: &str| path.iter().any(|folder| folder == name);
     let is_of_java = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"TEST-"));
@@ -410,8 +427,10 @@ pub fn is_runner_report(path: &Path) -> bool {
     let is_of_console =
         path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"TEST-junit-"));
     let is_of_nextest = path.ancestors().nth(2).is_some_and(|folder| folder.ends_with("target/nextest"));
+    let is_of_meson = is_in("meson-logs") && path.to_string_lossy().ends_with(".junit.xml");
     let has_folder = ["surefire-reports", "failsafe-reports", "test-results"].into_iter().any(is_in);
-    junit::is_xml(path) && (is_in(FOLDER) || is_of_console || is_of_nextest || is_of_java && has_folder)
+    junit::is_xml(path)
+        && (is_in(FOLDER) || is_of_console || is_of_nextest || is_of_meson || is_of_java && has_folder)
 }
 
 /// Replaces the tests of the reporters with those of the XML in `results`. Returns why some may be missing.
@@ -424,10 +443,10 @@ fn add_reports(reading: &mut Reading, outputs: &impl Outputs, results: &Path) ->
             Err(error) => doubt = Some(format!("{} is not JUnit XML: {error}.", results.display())),
         }
     }
-    // The XML of most plugins has only the last try of a test.
-    if !reading.has_failure() {
-        reading.tests.extend(reported.into_iter().filter(|it| it.outcome == Outcome::Failed));
-    }
+    // The XML of most plugins has only the last try of a test. Its other failures must not count twice.
+    let has_failure = reading.has_failure();
+    let is_missing = |test: &TestResult| !has_failure || test.message.starts_with(reporters::REPEATED);
+    reading.tests.extend(reported.into_iter().filter(|it| it.outcome == Outcome::Failed && is_missing(it)));
     Ok(doubt)
 }
 

@@ -128,6 +128,7 @@ fn whole(suite: &Suite, original: &Command, base: &Path) -> Part {
     if runners.is_empty() {
         part.source = Source::Script;
         runners = vec![Runner::Python, Runner::Node, Runner::Ruby, Runner::Go, Runner::Cargo];
+        runners.extend(tools.has_perl.then_some(Runner::Perl));
         // In a system file, `results` names the reports of a script.
         runners.extend(suite.is_bare.then_some(Runner::Maven));
         if suite.is_bare && !suite.is_graded {
@@ -163,6 +164,7 @@ fn formats(suite: &Suite, runners: &[Runner], is_script: bool) -> Vec<Format> {
     // must not change.
     let is_suite_of_file = is_script && !suite.is_bare && !suite.is_implied;
     formats.extend(is_suite_of_file.then_some(Format::Gradescope));
+    formats.extend((is_script && suite.is_plain()).then_some(Format::Automake));
     if is_script || runners == [Runner::Node] {
         formats.push(Format::Tap);
     }
@@ -178,8 +180,12 @@ fn with_results(suite: &Suite, command: &Command, path: &Path, base: &Path) -> P
         runner::remove_ctest_retries(&mut part.command.text, words);
     }
     // These reporters leave the runner's own alone. A grade has no points for the names that they use.
+    let may_start = |runner| {
+        let mut programs = runners.iter().filter(|(_, words)| words[0].text != "cd");
+        !suite.is_graded && programs.any(|(found, _)| found.is_none_or(|it| it == runner))
+    };
     for runner in [Runner::Python, Runner::Ruby] {
-        if !suite.is_graded && runners.iter().any(|it| it.0 == Some(runner)) {
+        if may_start(runner) {
             reporters::attach(&mut part.command, runner);
             part.formats = vec![Format::Events];
         }
@@ -187,9 +193,13 @@ fn with_results(suite: &Suite, command: &Command, path: &Path, base: &Path) -> P
     BuildTools::of(base).forget_results(&mut part.command);
     let commands = shell::commands(&command.text);
     let mut programs = commands.iter().filter_map(|words| shell::program(words).first());
-    if programs.any(|program| ["node", "nodejs", "npm", "yarn", "pnpm"].contains(&program.name())) {
+    let names_node = programs.any(|it| ["node", "nodejs", "npm", "yarn", "pnpm"].contains(&it.name()));
+    if names_node || may_start(Runner::Node) {
         reporters::watch_node_files(&mut part.command);
         part.formats = vec![Format::Events];
+    }
+    if may_start(Runner::Node) {
+        reporters::watch_node_tries(&mut part.command);
     }
     part
 }
@@ -226,7 +236,9 @@ fn case(suite: &Suite, name: &str, command: &Command, base: &Path) -> Part {
     match runner {
         // A reporter would change the output, which `pass` may need.
         Runner::Node => reporters::watch_node_files(&mut part.command),
-        Runner::Python | Runner::Ruby | Runner::Cargo => reporters::attach(&mut part.command, runner),
+        Runner::Python | Runner::Ruby | Runner::Perl | Runner::Cargo => {
+            reporters::attach(&mut part.command, runner);
+        }
         _ => return part,
     }
     part.formats.push(runner.format());

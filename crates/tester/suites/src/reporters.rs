@@ -1,4 +1,4 @@
-//! Gets results from reporters inside the interpreters of Python, Node.js and Ruby.
+//! Gets results from reporters inside the interpreters of Python, Node.js, Ruby and Perl.
 //!
 //! The output of their runners depends on flags and plugins, and is mixed with that of the tests. A variable
 //! therefore makes each interpreter load a reporter, which reaches a runner behind any script. The reporter
@@ -144,6 +144,11 @@ pub(crate) fn watch_node_files(command: &mut Command) {
     command.env.insert("OVID_TEST_FILES".to_owned(), "1".to_owned());
 }
 
+/// Only reports the tests of Jest, Vitest and Mocha that pass in a later try. It needs [`watch_node_files`].
+pub(crate) fn watch_node_tries(command: &mut Command) {
+    command.env.insert("OVID_TRIES".to_owned(), "1".to_owned());
+}
+
 pub(crate) fn read(events: &str) -> Reading {
     let mut reading = Reading::default();
     let (mut launches, mut open_runs) = (0_usize, 0);
@@ -213,16 +218,21 @@ pub(crate) fn read(events: &str) -> Reading {
     reading
 }
 
-/// Looks in a script's output for the failure of a runner that has not loaded the reporter.
+/// Looks in a script's output for the failure of a runner whose results have not arrived.
 pub(crate) fn unreported_failure(outputs: &[Output]) -> Option<String> {
-    let mut lines = outputs.iter().flat_map(Output::lines);
-    let line =
-        lines.find(|it| it.starts_with("FAILED (") || it.starts_with("FAILED ") && it.contains(".py::"))?;
-    Some(format!(
-        "A runner has printed a failure that ovid was not told of. A script may extend PYTHONPATH, but not \
-         replace it.{}",
-        quotation(&excerpt(&line))
-    ))
+    outputs.iter().flat_map(Output::plain_lines).find_map(|line| {
+        let is_of_python =
+            line.starts_with("FAILED (") || line.starts_with("FAILED ") && line.contains(".py::");
+        let advice = if is_of_python {
+            "A script may extend PYTHONPATH, but not replace it."
+        } else if line.starts_with("test result: FAILED. ") {
+            "A script must pass on all the output of `cargo test`."
+        } else {
+            return None;
+        };
+        let line = quotation(&excerpt(&line));
+        Some(format!("A runner has printed a failure that ovid was not told of. {advice}{line}"))
+    })
 }
 
 /// Puts the reporter first in its variable, whether the line sets that, or the file, or the user's shell.
@@ -232,6 +242,7 @@ fn load(command: &mut Command, runner: Runner) -> bool {
         Runner::Python => ("PYTHONPATH", format!("/tmp/{FOLDER}"), ":"),
         Runner::Node => ("NODE_OPTIONS", format!("--require=/tmp/{FOLDER}/preload.cjs"), " "),
         Runner::Ruby => ("RUBYOPT", format!("-r/tmp/{FOLDER}/reporter.rb"), " "),
+        Runner::Perl => ("PERL5OPT", format!("-I/tmp/{FOLDER} -MOvidReporter"), " "),
         _ => return false,
     };
     command.text = with_prefix(&command.text, name, &format!("{own}{separator}"));
@@ -264,7 +275,7 @@ fn with_prefix(line: &str, name: &str, prefix: &str) -> String {
     result
 }
 
-pub(crate) const FILES: [(&str, &str); 15] = [
+pub(crate) const FILES: [(&str, &str); 17] = [
     ("sitecustomize.py", include_str!("reporters/sitecustomize.py")),
     ("ovid_reporter.py", include_str!("reporters/ovid_reporter.py")),
     ("ovid_order.py", include_str!("reporters/ovid_order.py")),
@@ -274,13 +285,17 @@ pub(crate) const FILES: [(&str, &str); 15] = [
     ("preload.cjs", include_str!("reporters/preload.cjs")),
     ("node_reporter.cjs", include_str!("reporters/node_reporter.cjs")),
     ("node_tests.cjs", include_str!("reporters/node_tests.cjs")),
+    ("node_tries.cjs", include_str!("reporters/node_tries.cjs")),
     ("node_waits.cjs", include_str!("reporters/node_waits.cjs")),
     ("jest_reporter.cjs", include_str!("reporters/jest_reporter.cjs")),
     ("mocha_reporter.cjs", include_str!("reporters/mocha_reporter.cjs")),
     ("vitest_reporter.mjs", include_str!("reporters/vitest_reporter.mjs")),
     ("vitest_setup.mjs", include_str!("reporters/vitest_setup.mjs")),
     ("reporter.rb", include_str!("reporters/reporter.rb")),
+    ("OvidReporter.pm", include_str!("reporters/OvidReporter.pm")),
 ];
+/// The message of a test of which Node's reporters know only that it has needed another try.
+pub(crate) const REPEATED: &str = "It passed only when it was repeated.";
 /// The reporters read the first of these files, and write the second.
 pub(crate) const SETTINGS: &str = "settings";
 pub(crate) const EVENTS: &str = "events.jsonl";

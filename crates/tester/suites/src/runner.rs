@@ -11,6 +11,7 @@ pub(crate) enum Runner {
     Python,
     Node,
     Ruby,
+    Perl,
     Go,
     GoBinary { has_marks: bool },
     Cargo,
@@ -34,6 +35,7 @@ pub(crate) enum Format {
     GoList,
     LibtestList,
     Junit,
+    Automake,
     Gradescope,
     Tap,
     Verdicts,
@@ -112,8 +114,8 @@ pub(crate) fn use_one_thread(command: &mut Command) {
 
 /// A flag with a space in front of it.
 pub(crate) fn go_filter(chosen: &[String]) -> String {
-    let names: Vec<_> =
-        chosen.iter().filter_map(|name| name.rsplit('.').next()).map(regex_lite::escape).collect();
+    let functions = chosen.iter().filter_map(|name| name.rsplit('.').next()?.split('[').next());
+    let names: Vec<_> = functions.map(regex_lite::escape).collect();
     format!(" -test.run {}", quoted(&format!("^({})$", names.join("|"))))
 }
 
@@ -156,7 +158,7 @@ fn python_script(words: &[Word], base: &Path) -> Option<String> {
 impl Runner {
     pub(crate) fn format(self) -> Format {
         match self {
-            Self::Python | Self::Node | Self::Ruby => Format::Events,
+            Self::Python | Self::Node | Self::Ruby | Self::Perl => Format::Events,
             Self::Go => Format::Go,
             Self::GoBinary { .. } => Format::GoBinary,
             Self::Cargo => Format::Libtest,
@@ -215,6 +217,7 @@ fn recognise(words: &[Word], folder: &Path) -> Option<Runner> {
         ["node" | "nodejs", ..] if has(&["--test"]) => Runner::Node,
         ["jest" | "vitest" | "mocha", ..] | ["npx", "jest" | "vitest" | "mocha", ..] => Runner::Node,
         ["rspec", ..] | ["bundle", "exec", "rspec", ..] => Runner::Ruby,
+        ["prove", ..] => Runner::Perl,
         ["ctest", ..] => Runner::Ctest,
         ["gotestsum", ..] if names.get(1) != Some(&"tool") => Runner::Gotestsum,
         ["java", ..] if is_console_started(&names) => Runner::JunitConsole,

@@ -11,14 +11,13 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use regex_lite::Regex;
 
 use crate::output::{Output, Tail};
-use crate::reading::{Outcome, Reading};
-use crate::verdicts::COLOUR;
+use crate::reading::{Mark, Outcome, Reading};
 
 /// The reading is empty unless the output is recognisably TAP, since other programs print `ok` too.
 pub(crate) fn read(output: &Output) -> Reading {
     let mut reader = Reader::default();
-    for line in output.lines() {
-        let line = if line.contains('\x1b') { COLOUR.replace_all(&line, "").into_owned() } else { line };
+    for (place, line) in output.plain_lines().enumerate() {
+        reader.line = place;
         line.split('\r').filter(|it| !it.trim().is_empty()).for_each(|it| reader.take(it.trim_end()));
     }
     reader.finish()
@@ -29,6 +28,8 @@ struct Reader {
     reading: Reading,
     is_tap: bool,
     has_lines: bool,
+    /// The place of the line that is being read.
+    line: usize,
     document: Document,
     /// The number of test points in earlier documents.
     earlier_points: usize,
@@ -165,7 +166,11 @@ impl Reader {
             self.details.push(&format!("It announced {plan} subtests, but reported {points}."));
         }
         self.details.push(&reason);
-        self.latest = Some((name, subtests.filter(|_| outcome == Outcome::Passed).unwrap_or(outcome)));
+        let outcome = subtests.filter(|_| outcome == Outcome::Passed).unwrap_or(outcome);
+        if outcome == Outcome::Failed {
+            self.reading.failure_ends.push((name.clone(), Mark::Line(self.line)));
+        }
+        self.latest = Some((name, outcome));
     }
 
     fn end_test(&mut self) {

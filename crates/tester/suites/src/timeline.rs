@@ -2,6 +2,10 @@
 //!
 //! A reader knows places in a runner's output or readings of its clock, which the caller turns into times. A
 //! test without a known span may have run at any time during its part.
+//!
+//! If only the end of a test is known, as in TAP, it counts as running since the failure before it. The tests
+//! that passed in between prove nothing: they may be its own assertions, or have run beside it, or a pipe may
+//! have delayed their lines. A refused call thus excuses the first failure after it, and no other.
 
 use std::ops::RangeInclusive;
 
@@ -55,6 +59,15 @@ impl Reading {
         for Span { test, from, to } in &self.spans {
             let during = time(*from).unwrap_or(*part.start())..=time(*to).unwrap_or(*part.end());
             times.entry(test.as_str()).or_default().push(during);
+        }
+        let (mut from, mut last) = (*part.start(), *part.start());
+        for (test, end) in &self.failure_ends {
+            let to = time(Some(*end)).unwrap_or(*part.end());
+            // A buffer may have held back several failures.
+            if to > last {
+                (from, last) = (last, to);
+            }
+            times.entry(test.as_str()).or_default().push(from..=to);
         }
         let busy = merged(times.values().flatten());
         let mut names_tests = SortedMap::new();

@@ -41,13 +41,12 @@ pub(crate) fn read(outputs: &[Output], pattern: Option<&Regex>) -> Reading {
 
 /// Applies `find` to one window of the outputs after the other.
 fn scan(outputs: &[Output], find: impl Fn(&str) -> Vec<Verdict>) -> Vec<Verdict> {
-    let mut lines = outputs.iter().flat_map(Output::lines).peekable();
+    let mut lines = outputs.iter().flat_map(Output::plain_lines).peekable();
     // `taken` is where the last verdict of the earlier windows ends in this one.
     let (mut all, mut text, mut taken) = (Vec::new(), String::new(), 0);
     while lines.peek().is_some() {
         while let Some(line) = lines.next_if(|_| text.len() < WINDOW_BYTES) {
-            let plain = if line.contains('\x1b') { COLOUR.replace_all(&line, "").into_owned() } else { line };
-            text.extend([plain.trim_end(), "\n"]);
+            text.extend([line.trim_end(), "\n"]);
         }
         let end = if lines.peek().is_some() { text.len() - MATCH_BYTES_MAX } else { text.len() };
         let mut found = find(&text);
@@ -192,4 +191,3 @@ static DURATION: LazyLock<Regex> =
 static REASON: LazyLock<Regex> = LazyLock::new(|| {
     regex(r"(?i)(?:: | -+ | \(|, )[^:(]*\b(?:expected|got|wanted|error|timed out|exit|mismatch|differs?)\b")
 });
-pub(crate) static COLOUR: LazyLock<Regex> = LazyLock::new(|| regex("\x1b\\[[0-9;]*m"));

@@ -176,11 +176,10 @@ impl Workspace {
         }
         let mut line = relocated(&part.command().text);
         if installation.has_runner_reports() {
-            // Maven and Gradle write theirs into the suite's folder, whose changes are discarded.
+            // Maven, Gradle and Meson write theirs into the suite's folder, whose changes are discarded.
             let [own, older] = [&own, &self.home.join(STAMP)].map(|it| quoted(&it.to_string_lossy()));
-            let copy = format!(
-                "find . -type f -name 'TEST-*.xml' -newer {older} -exec cp --parents -t {own} {{}} +"
-            );
+            let names = r"\( -name 'TEST-*.xml' -o -name '*.junit.xml' \)";
+            let copy = format!("find . -type f {names} -newer {older} -exec cp --parents -t {own} {{}} +");
             line = format!("({line}\n); status=$?; {copy}; exit $status");
         }
         self.command(&line)

@@ -18,6 +18,8 @@ pub(super) struct BuildTools {
     has_go: bool,
     pub(super) has_gradle: bool,
     has_maven_cache: bool,
+    /// Whether it has tests for Perl's harness. Many other suites start Perl as a tool.
+    pub(super) has_perl: bool,
     /// Whether the project chooses the order of `JUnit`'s tests, which a flag would override.
     pub(super) orders_junit: bool,
 }
@@ -49,7 +51,11 @@ impl BuildTools {
     /// Makefiles pass its value to `go build`. Returns whether the command needs the wrapper.
     pub(super) fn wrap_go(self, command: &mut Command) -> bool {
         if self.has_go {
-            let step = format!("! command -v go >/dev/null || export PATH=/tmp/{FOLDER}:\"$PATH\"; ");
+            // The wrapper compares its standard output with that of this shell.
+            let step = format!(
+                "echo $$ >/tmp/{FOLDER}/shell; \
+                 ! command -v go >/dev/null || export PATH=/tmp/{FOLDER}:\"$PATH\"; "
+            );
             command.text.insert_str(0, &step);
             let report = format!("/tmp/{FOLDER}/gotestsum.xml");
             command.env.entry("GOTESTSUM_JUNITFILE".to_owned()).or_insert(report);
@@ -60,6 +66,7 @@ impl BuildTools {
     fn look_in(&mut self, folder: &Path, depth: usize) {
         let has = |names: &[&str]| names.iter().any(|name| folder.join(name).is_file());
         self.has_go |= has(&["go.mod", "go.work"]);
+        self.has_perl |= has(&["Makefile.PL", "Build.PL"]);
         self.has_gradle |=
             has(&["settings.gradle", "settings.gradle.kts", "build.gradle", "build.gradle.kts"]);
         self.has_maven_cache |=
@@ -72,6 +79,7 @@ impl BuildTools {
         }
         for entry in folder.read_dir().into_iter().flatten().flatten() {
             let name = entry.file_name();
+            self.has_perl |= name.as_encoded_bytes().ends_with(b".t");
             let is_foreign = name.as_encoded_bytes().starts_with(b".") || name == "node_modules";
             if !is_foreign && entry.file_type().is_ok_and(|it| it.is_dir()) {
                 self.look_in(&entry.path(), depth - 1);

@@ -271,9 +271,11 @@ impl Compiled<'_> {
             if !suite.is_graded && go::has_test_main(&self.base.join(&start.folder)) {
                 part.silence = Silence::Skip;
             }
+            part.has_namesakes = !suite.is_graded && go::runs_each_test_once(&words);
             let format = if suite.only_lists { Format::GoList } else { Format::GoBinary };
             (part.binary, part.formats) = (Some(start.binary.clone()), vec![format]);
-            format!("{}{copy} {}{shuffle}", self.wrappers, arguments.join(" "))
+            let call = format!("{}{copy} {}{shuffle}", self.wrappers, arguments.join(" "));
+            if suite.is_plain() { go::below_tool(&call) } else { call }
         } else {
             let tests =
                 part.slot(Slot::LibtestTests { is_exact: arguments.iter().any(|it| it == "--exact") });

@@ -28,5 +28,15 @@ case ${1-} in
     shift
     ;;
 esac
-# The flags for the order and the choice of tests are appended to this line.
-exec go test -v -count=1 "$@"
+# go.rs puts the flags for the order and the choice of tests in place of the next comment.
+set -- test -v -count=1 "$@" # flags
+# ovid reads the suite's standard output, and the XML of gotestsum. Any other output is copied for it.
+read -r shell <"$own/shell"
+read -r parent <"/proc/$PPID/comm"
+# shellcheck disable=SC3013 # Dash, Bash and BusyBox have -ef.
+if [ "$parent" = gotestsum ] || { [ -p "/proc/$$/fd/1" ] && [ "/proc/$$/fd/1" -ef "/proc/$shell/fd/1" ]; }; then
+    exec go "$@"
+fi
+exec 8>&1
+status=$({ { go "$@" 8>&- 9>&-; echo $? >&9; } | tee -a "$own/go-output" >&8; } 9>&1)
+exit "${status:-1}"

@@ -18,6 +18,8 @@ function report(path, test, event) {
 }
 
 module.exports = class {
+  static nameOf = nameOf;
+
   constructor(configuration) {
     if (configuration?.randomize) emit("shuffle");
   }

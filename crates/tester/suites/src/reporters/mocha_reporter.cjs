@@ -20,6 +20,8 @@ function arrange(suite) {
 }
 
 module.exports = class {
+  static nameOf = nameOf;
+
   constructor(runner) {
     if (runner.suite) arrange(runner.suite);
     let running;

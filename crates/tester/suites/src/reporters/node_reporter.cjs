@@ -18,7 +18,7 @@ function messageOf({ data, children }) {
   const { error } = data.details;
   const cause = error && (error.cause || error);
   const text = cause ? String(cause.stack || cause.message || cause) : data.skip || data.todo;
-  return typeof text === "string" ? text.replace(/\n +at .*\bnode:.*/g, "") : "";
+  return typeof text === "string" ? text.replace(/\n +at .*(\bnode:|\/node_tests\.cjs:).*/g, "") : "";
 }
 
 function report(test, path) {

@@ -10,6 +10,13 @@ const now = process.hrtime.bigint;
 
 const OPTION = `--require=${__dirname}/preload.cjs`;
 const REPEATED = "It passed only when it was repeated.";
+const PROGRAMS = {
+  jest: /\/jest(-cli)?\/bin\/jest\.js$/,
+  vitest: /\/vitest\/vitest\.mjs$/,
+  mocha: /\/mocha\/bin\/_?mocha(\.js)?$/,
+  ava: /\/ava\/(entrypoints\/)?cli\.m?js$/,
+  npm: /\/(npm-cli|yarn|pnpm)\.c?js$/,
+};
 const { argv, env, execArgv } = process;
 const FOLDER = process.cwd();
 let known;
@@ -78,12 +85,17 @@ function leave() {
   if (!env.NODE_OPTIONS) delete env.NODE_OPTIONS;
   delete env.OVID_REPORTER;
   delete env.OVID_TEST_FILES;
+  delete env.OVID_TRIES;
+}
+
+function addFlags(...flags) {
+  argv.splice(argv.includes("--") ? argv.indexOf("--") : argv.length, 0, ...flags);
 }
 
 function launch(...flags) {
   leave();
   emit("launch");
-  argv.splice(argv.includes("--") ? argv.indexOf("--") : argv.length, 0, ...flags);
+  addFlags(...flags);
 }
 
 function launchWithXml(flagsFor) {
@@ -159,6 +171,20 @@ function launchJest(program) {
   if (follows) require("./node_waits.cjs");
 }
 
+// Which known program this process runs, if any, and its path.
+function recognise() {
+  let program;
+  try {
+    program = realpathSync(argv[1]);
+  } catch {
+    return [];
+  }
+  if (argv.some((word) => ["--version", "--help", "--listTests", "--showConfig", "--clearCache"].includes(word))) return [];
+  const runner = Object.keys(PROGRAMS).find((name) => PROGRAMS[name].test(program));
+  const runsNoTests = { vitest: ["list", "bench", "init"], ava: ["debug", "reset-cache"] }[runner]?.includes(argv[2]);
+  return runsNoTests ? [] : [runner, program];
+}
+
 function attach() {
   const [major, minor] = process.versions.node.split(".").map(Number);
   if (execArgv.includes("--test")) {
@@ -166,27 +192,36 @@ function attach() {
     if (major >= 20 || (major === 18 && minor >= 17)) restartWithReporter();
     return;
   }
-  let program;
-  try {
-    program = realpathSync(argv[1]);
-  } catch {
-    return;
-  }
-  if (argv.some((word) => ["--version", "--help", "--listTests", "--showConfig", "--clearCache"].includes(word))) return;
-  if (/\/jest(-cli)?\/bin\/jest\.js$/.test(program)) {
+  const [runner, program] = recognise();
+  if (runner === "jest") {
     launchJest(program);
-  } else if (program.endsWith("/vitest/vitest.mjs") && !["list", "bench", "init"].includes(argv[2])) {
-    const reporters = ["default", "junit", `${__dirname}/vitest_reporter.mjs`].map((name) => `--reporter=${name}`);
+  } else if (runner === "vitest") {
+    const reporters = ["default", `${__dirname}/vitest_reporter.mjs`, "junit"].map((name) => `--reporter=${name}`);
     launchWithXml((path) => [...reporters, `--outputFile.junit=${path}`]);
-  } else if (/\/mocha\/bin\/_?mocha(\.js)?$/.test(program)) {
+  } else if (runner === "mocha") {
     launch(`--reporter=${__dirname}/mocha_reporter.cjs`);
     if (settings().follows) require("./node_waits.cjs");
-  } else if (/\/(npm-cli|yarn|pnpm)\.c?js$/.test(program)) {
+  } else if (runner === "ava") {
+    // AVA takes no reporters of others.
+    leave();
+    if (!argv.includes("--tap") && !argv.includes("-t")) addFlags("--tap");
+  } else if (runner === "npm") {
     keepOptionInScripts();
   }
 }
 
-module.exports = { FOLDER, REPEATED, choice, emit, importsRunner, isChosen, result, settings, shuffled };
+function watchTries() {
+  const [runner, program] = recognise();
+  if (runner === "npm") {
+    keepOptionInScripts();
+  } else if (runner) {
+    leave();
+    require("./node_tries.cjs").watch(runner, program);
+  }
+}
+
+module.exports = { FOLDER, REPEATED, addFlags, choice, emit, importsRunner, isChosen, result, settings, shuffled, textOf };
 
 if (env.OVID_TEST_FILES && env.NODE_TEST_CONTEXT) watchTestFile();
+else if (env.OVID_TRIES) watchTries();
 else if (env.OVID_REPORTER) attach();

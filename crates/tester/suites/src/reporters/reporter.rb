@@ -1,5 +1,5 @@
-# Arranges and reports the tests of RSpec and minitest, which have no standard format. Every Ruby process of a suite
-# runs this file. It requires no library, since that would choose a version before Bundler does.
+# Arranges and reports the tests of RSpec, minitest and test-unit, which have no standard format. Every Ruby process
+# of a suite runs this file. It requires no library, since that would choose a version before Bundler does.
 
 module OvidReporter
   VARIABLE = "OVID_REPORTER".freeze
@@ -142,6 +142,55 @@ module OvidReporter
     end
   end
 
+  module TestUnitEvents
+    OUTCOMES = { "Failure" => "failed", "Error" => "failed", "Omission" => "skipped", "Pending" => "skipped" }.freeze
+
+    def run(*)
+      # The faults of each running test.
+      @ovid_faults = {}
+      OvidReporter.begin_run(self)
+      super.tap { OvidReporter.end_run if OvidReporter.running?(self) }
+    end
+
+    def notify_listeners(channel, *values)
+      ovid_follow(channel, values.first) if OvidReporter.running?(self)
+      super
+    end
+
+    private
+
+    def ovid_follow(channel, value)
+      case channel
+      when Test::Unit::TestCase::STARTED
+        @ovid_faults[value] = []
+        OvidReporter.emit("start", name: ovid_name(value))
+      when Test::Unit::TestResult::FAULT
+        return unless ovid_outcome(value)
+
+        # The fault of a `startup` or a `shutdown` is named after its class.
+        faults = @ovid_faults[value.test_name]
+        faults ? faults << value : ovid_result(value.test_name, [value])
+      when Test::Unit::TestCase::FINISHED
+        ovid_result(value, @ovid_faults.delete(value) || [])
+      end
+    end
+
+    # Turns `test(Class)` into `Class#test`. Both may contain parentheses.
+    def ovid_name(name)
+      name.to_s.sub(/\A(.*?)(\((?:[^()]|\g<2>)*\))\z/m) { "#{$2[1..-2]}##{$1}" }
+    end
+
+    def ovid_outcome(fault)
+      OUTCOMES[fault.class.name.to_s.split("::").last]
+    end
+
+    def ovid_result(name, faults)
+      fault = faults.find { |it| ovid_outcome(it) == "failed" } || faults.first
+      message = fault&.long_display&.gsub(/\n *#{Regexp.escape(__FILE__)}:[^\]\n]*/, "")
+      OvidReporter.result(ovid_name(name), fault ? ovid_outcome(fault) : "passed", message)
+    end
+  end
+
   module RSpecStart
     def invoke(*)
       OvidReporter.launch if (ARGV & %w[-v --version -h --help --init]).empty?
@@ -222,17 +271,21 @@ module OvidReporter
 
   if ENV.key?(VARIABLE)
     name_of = Module.instance_method(:name)
-    TracePoint.new(:class) do |point|
-      case name_of.bind(point.self).call
-      when "Minitest" then point.self.singleton_class.prepend(MinitestStart)
-      when "RSpec::Core::Runner" then point.self.singleton_class.prepend(RSpecStart)
-      when "Minitest::CompositeReporter" then point.self.prepend(MinitestEvents)
-      when "Minitest::Test" then point.self.prepend(MinitestTries)
-      when "RSpec::Core::World" then point.self.prepend(RSpecOrder)
-      when "RSpec::Core::FilterManager" then point.self.prepend(RSpecChoice)
-      when "RSpec::Core::Example" then point.self.prepend(RSpecTries)
-      when "RSpec::Core::Reporter" then point.self.prepend(RSpecEvents)
+    extend_runner = lambda do |owner|
+      case name_of.bind(owner).call
+      when "Minitest" then owner.singleton_class.prepend(MinitestStart)
+      when "RSpec::Core::Runner" then owner.singleton_class.prepend(RSpecStart)
+      when "Minitest::CompositeReporter" then owner.prepend(MinitestEvents)
+      when "Minitest::Test" then owner.prepend(MinitestTries)
+      when "Test::Unit::UI::TestRunnerMediator" then owner.prepend(TestUnitEvents)
+      when "RSpec::Core::World" then owner.prepend(RSpecOrder)
+      when "RSpec::Core::FilterManager" then owner.prepend(RSpecChoice)
+      when "RSpec::Core::Example" then owner.prepend(RSpecTries)
+      when "RSpec::Core::Reporter" then owner.prepend(RSpecEvents)
       end
-    end.enable
+    end
+    # Ruby loads the libraries of its command line, as in `ruby -rminitest/autorun`, before those in RUBYOPT.
+    ObjectSpace.each_object(Module).to_a.each(&extend_runner) if defined?(Minitest) || defined?(RSpec) || defined?(Test)
+    TracePoint.new(:class) { |point| extend_runner.call(point.self) }.enable
   end
 end

@@ -21,12 +21,17 @@ function follow({ config, vite, server }) {
   (vite ?? server)?.config.server.fs.allow.push(SETUP);
 }
 
-export default class {
-  onInit(vitest) {
+// A path in the project's settings would override that of our flag. Our reporter starts before the one for XML.
+function redirectXml({ reporters }) {
+  const FLAG = "--outputFile.junit=";
+  const outputFile = process.argv.findLast((word) => word.startsWith(FLAG)).slice(FLAG.length);
+  const junit = reporters?.find((reporter) => reporter.constructor.name === "JUnitReporter");
+  if (junit?.options) Object.assign(junit.options, { outputFile, classnameTemplate: undefined, titleTemplate: undefined });
+}
+
+export class Tries {
+  constructor(vitest) {
     this.vitest = vitest;
-    const projects = vitest.projects ?? [];
-    for (const config of new Set([vitest.config, ...projects.map((it) => it.config)])) arrange(config, settings());
-    if (settings().follows) projects.forEach(follow);
   }
 
   // Version 4 has only this method, and versions before 3 only the next.
@@ -43,5 +48,15 @@ export default class {
       }
     };
     for (const file of this.vitest.state.getFiles()) visit(file, relative(this.vitest.config.root, file.filepath));
+  }
+}
+
+export default class extends Tries {
+  onInit(vitest) {
+    this.vitest = vitest;
+    redirectXml(vitest);
+    const projects = vitest.projects ?? [];
+    for (const config of new Set([vitest.config, ...projects.map((it) => it.config)])) arrange(config, settings());
+    if (settings().follows) projects.forEach(follow);
   }
 }

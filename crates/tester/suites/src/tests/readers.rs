@@ -6,8 +6,8 @@ use std::path::Path;
 use ovid_agent::time::Time;
 
 use crate::{
-    Difference, DifferenceKind, Mark, Outcome, Reading, ctest, go, gradescope, is_runner_report, junit,
-    libtest, reporters, tap,
+    Difference, DifferenceKind, Mark, Outcome, Reading, automake, ctest, go, gradescope, is_runner_report,
+    junit, libtest, reporters, tap,
 };
 
 /// Each test with a sign for its outcome, and `!` for a failure outside the tests.
@@ -133,6 +133,81 @@ fn unmarked_lines_of_go_need_their_exact_form() {
 }
 
 #[test]
+fn the_marks_and_escapes_of_go_1_27_are_not_in_a_message() {
+    let output = "\x16=== RUN   TestA\n\x0f    a_test.go:5: one\n        \x1b\x1b[31mtwo\x0e\n    a_test.go:6: \x1b\x16--- PASS: \
+                  TestA (0s)\n\x16--- FAIL: TestA (0s)\n\x16FAIL\n";
+    let reading = go::read(&output.into(), false);
+    assert_eq!(outline(&reading), "-TestA");
+    assert!(reading.tests[0].message.starts_with("a_test.go:5: one\n    two\na_test.go:6: "));
+}
+
+#[test]
+fn the_json_of_go_mixes_its_packages() {
+    let events = [
+        ("run", "a", Some("TestX"), ""),
+        ("output", "a", Some("TestX"), "=== RUN   TestX\n"),
+        ("run", "b", Some("TestX"), ""),
+        ("run", "b", Some("TestX/row"), ""),
+        ("output", "b", Some("TestX/row"), "    b_test.go:4: too small\n"),
+        ("output", "a", Some("TestX"), "--- FAIL: TestX (0s)\n"),
+        ("pass", "a", Some("TestX"), ""),
+        ("fail", "b", Some("TestX/row"), ""),
+        ("fail", "b", Some("TestX"), ""),
+        ("output", "a", None, "PASS\n"),
+        ("pass", "a", None, ""),
+        ("skip", "c", None, ""),
+        ("run", "b", Some("TestY"), ""),
+    ];
+    let line = |(action, package, test, output)| {
+        serde_json::json!({"Action": action, "Package": package, "Test": test, "Output": output}).to_string()
+    };
+    let reading = go::read(&events.map(line).join("\n").as_str().into(), true);
+    assert_eq!(outline(&reading), "+a.TestX -b.TestX ?b.TestY");
+    assert_eq!(reading.tests[1].message, "b_test.go:4: too small");
+}
+
+#[test]
+fn the_lines_of_automake_need_their_summary() {
+    let log = "FAIL: b\n=======\n\nPASS: inner\ntoo small\n\nSKIP: c\n=======\n";
+    let read = |output: &str| automake::read(&output.into(), |_| Ok(Some(log.to_owned()))).unwrap();
+    let reading = read(&format!(
+        "ERROR: no manual\nPASS: a\nFAIL: b.sh\nXFAIL: c 1 # TODO\n# TOTAL: 3\n# PASS:  1\n.. contents::\n{log}\
+         Testsuite summary for shop\n# TOTAL: 3\nSee ./test-suite.log for debugging.\n"
+    ));
+    assert_eq!(outline(&reading), "+a -b.sh ~c 1");
+    assert_eq!(reading.tests[1].message, "PASS: inner\ntoo small");
+    assert_eq!(
+        outline(&read("PASS: a\n1 test passed\nPASS: a\nXPASS: b\n1 of 2 tests failed\n")),
+        "+a +a[2] -b"
+    );
+    assert_eq!(outline(&read("PASS: a\nFAIL: b\n")), "");
+}
+
+#[test]
+fn colours_hide_no_result() {
+    let output = "running 1 test\ntest a ... \x1b[32mok\x1b(B\x1b[m\n\ntest result: \x1b[32mok\x1b(B\x1b[m. 1 passed; 0 failed\n";
+    assert_eq!(outline(&libtest::read(&output.into(), "", true)), "+a");
+}
+
+#[test]
+fn a_refused_call_excuses_the_next_failure_in_tap_and_those_in_the_same_buffer() {
+    let at = Time::from_nanos;
+    for (times, expected) in
+        [([10, 20, 30, 40], [false, true, false]), ([10, 40, 40, 40], [false, true, true])]
+    {
+        let mut reading = tap::read(&"not ok 1 - a\nok 2\nnot ok 3\nnot ok 4\n1..4\n".into());
+        let kind = DifferenceKind::Refused("It is refused.".to_owned());
+        let time_of = |mark| if let Mark::Line(line) = mark { Some(at(times[line])) } else { None };
+        reading.date(
+            &(at(0)..=at(50)),
+            time_of,
+            &[Difference { kind, during: at(15)..=at(15), thread: None }],
+        );
+        assert_eq!([0, 2, 3].map(|place| reading.tests[place].refusal.is_some()), expected);
+    }
+}
+
+#[test]
 fn a_go_test_is_skipped_only_if_all_its_innermost_subtests_are() {
     let start = "=== RUN   TestA\n--- PASS: TestA (0s)\n    --- PASS: TestA/x (0s)\n        --- SKIP: TestA/x/y (0s)\n";
     assert_eq!(outline(&go::read(&format!("{start}PASS\n").as_str().into(), false)), "~TestA");
@@ -201,7 +276,11 @@ fn ctest_shows_which_test_has_made_a_refused_call() {
 
 #[test]
 fn other_xml_files_are_no_reports() {
-    for path in ["a/target/surefire-reports/TEST-a.xml", "build/test-results/test/TEST-a.xml"] {
+    for path in [
+        "a/target/surefire-reports/TEST-a.xml",
+        "build/test-results/test/TEST-a.xml",
+        "b/meson-logs/testlog.junit.xml",
+    ] {
         assert!(is_runner_report(Path::new(path)));
     }
     for path in ["target/surefire-reports/testng-results.xml", "target/test-classes/TEST-a.xml", "pom.xml"] {

@@ -81,8 +81,8 @@ pub struct Reading {
     /// Says that a result rests on less than a runner's report.
     pub(crate) note: Option<String>,
     pub(crate) spans: Vec<Span>,
-    /// When a runner that shows no starts has reported each failed test, in that order.
-    pub(crate) failure_ends: Vec<(String, Mark)>,
+    /// For a runner that shows no starts: the line of standard output with each failed test, in order.
+    pub(crate) failure_lines: Vec<(String, usize)>,
     /// The moments at which a subtest has started or ended. They only show progress.
     pub(crate) subtest_steps: Vec<Option<Mark>>,
     /// The places of the spans that have not ended, by test.
@@ -255,8 +255,8 @@ impl Reading {
     /// Keeps only the results of a part that was stopped through no fault of a test.
     #[must_use]
     pub fn interrupted(self) -> Self {
-        let Self { tests, not_run, spans, failure_ends, .. } = self;
-        Self { tests, not_run, spans, failure_ends, is_cut_short: true, ..Self::default() }
+        let Self { tests, not_run, spans, failure_lines, .. } = self;
+        Self { tests, not_run, spans, failure_lines, is_cut_short: true, ..Self::default() }
     }
 
     pub(crate) fn append(&mut self, prefix: &str, other: Self) {
@@ -265,7 +265,7 @@ impl Reading {
         self.unfinished.extend(other.unfinished.iter().map(named));
         self.error = self.error.take().or(other.error);
         self.spans.extend(other.spans.into_iter().map(|span| Span { test: named(&span.test), ..span }));
-        self.failure_ends.extend(other.failure_ends.into_iter().map(|(test, end)| (named(&test), end)));
+        self.failure_lines.extend(other.failure_lines.into_iter().map(|(test, line)| (named(&test), line)));
         self.subtest_steps.extend(other.subtest_steps);
         self.waits.extend(other.waits);
         self.is_shuffled |= other.is_shuffled;

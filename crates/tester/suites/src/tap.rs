@@ -11,7 +11,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use regex_lite::Regex;
 
 use crate::output::{Output, Tail};
-use crate::reading::{Mark, Outcome, Reading};
+use crate::reading::{Outcome, Reading};
 
 /// The reading is empty unless the output is recognisably TAP, since other programs print `ok` too.
 pub(crate) fn read(output: &Output) -> Reading {
@@ -168,7 +168,7 @@ impl Reader {
         self.details.push(&reason);
         let outcome = subtests.filter(|_| outcome == Outcome::Passed).unwrap_or(outcome);
         if outcome == Outcome::Failed {
-            self.reading.failure_ends.push((name.clone(), Mark::Line(self.line)));
+            self.reading.failure_lines.push((name.clone(), self.line));
         }
         self.latest = Some((name, outcome));
     }

@@ -8,6 +8,7 @@
 //! have delayed their lines. A refused call thus excuses the first failure after it, and no other.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
@@ -46,11 +47,12 @@ enum Owner<'a> {
 
 impl Reading {
     /// Gives each failed test its times, and the differences that concern it. `part` is the time of the whole
-    /// command.
+    /// command, and `write_of` numbers the write that has completed a line of its output.
     pub fn date(
         &mut self,
         part: &RangeInclusive<Time>,
         time_of: impl Fn(Mark) -> Option<Time>,
+        write_of: impl Fn(usize) -> usize,
         differences: &[Difference],
     ) {
         // A test may have replaced its clock.
@@ -60,14 +62,16 @@ impl Reading {
             let during = time(*from).unwrap_or(*part.start())..=time(*to).unwrap_or(*part.end());
             times.entry(test.as_str()).or_default().push(during);
         }
-        let (mut from, mut last) = (*part.start(), *part.start());
-        for (test, end) in &self.failure_ends {
-            let to = time(Some(*end)).unwrap_or(*part.end());
+        let (mut from, mut next, mut last_write) = (*part.start(), *part.start(), None);
+        for (test, line) in &self.failure_lines {
             // A buffer may have held back several failures.
-            if to > last {
-                (from, last) = (last, to);
+            if last_write.replace(write_of(*line)) != Some(write_of(*line)) {
+                from = next;
             }
+            let to = time(Some(Mark::Line(*line))).unwrap_or(*part.end()).max(from);
             times.entry(test.as_str()).or_default().push(from..=to);
+            // A write takes no time, so a call at the time of a line has come before it.
+            next = to + Duration::from_nanos(1);
         }
         let busy = merged(times.values().flatten());
         let mut names_tests = SortedMap::new();

@@ -49,8 +49,12 @@ impl Cluster<'_> {
 
     /// When a line of the standard output of a host's latest command was complete. They count from 0.
     pub fn time_of_line(&self, host: u32, line: usize) -> Option<Time> {
-        let times = &self.nodes[&host].line_times;
-        times.get(times.partition_point(|&(count, _)| count <= line)).map(|&(_, at)| at)
+        self.nodes[&host].line_times.get(self.write_of_line(host, line)).map(|&(_, at)| at)
+    }
+
+    /// A number that such a line shares with the others that the same write has completed.
+    pub fn write_of_line(&self, host: u32, line: usize) -> usize {
+        self.nodes[&host].line_times.partition_point(|&(count, _)| count <= line)
     }
 
     /// The files with the standard output and the standard error of a host's latest process.

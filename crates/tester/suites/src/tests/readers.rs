@@ -192,17 +192,12 @@ fn colours_hide_no_result() {
 #[test]
 fn a_refused_call_excuses_the_next_failure_in_tap_and_those_in_the_same_buffer() {
     let at = Time::from_nanos;
-    for (times, expected) in
-        [([10, 20, 30, 40], [false, true, false]), ([10, 40, 40, 40], [false, true, true])]
-    {
+    for (writes, expected) in [([0, 1, 2, 3], [false, true, false]), ([0, 1, 1, 1], [false, true, true])] {
         let mut reading = tap::read(&"not ok 1 - a\nok 2\nnot ok 3\nnot ok 4\n1..4\n".into());
         let kind = DifferenceKind::Refused("It is refused.".to_owned());
-        let time_of = |mark| if let Mark::Line(line) = mark { Some(at(times[line])) } else { None };
-        reading.date(
-            &(at(0)..=at(50)),
-            time_of,
-            &[Difference { kind, during: at(15)..=at(15), thread: None }],
-        );
+        let time_of = |mark| Some(at(if mark == Mark::Line(0) { 10 } else { 15 }));
+        let refusal = Difference { kind, during: at(15)..=at(15), thread: None };
+        reading.date(&(at(0)..=at(50)), time_of, |line| writes[line], &[refusal]);
         assert_eq!([0, 2, 3].map(|place| reading.tests[place].refusal.is_some()), expected);
     }
 }
@@ -267,7 +262,12 @@ fn ctest_shows_which_test_has_made_a_refused_call() {
     let at = Time::from_nanos;
     let kind = DifferenceKind::Refused("It is refused.".to_owned());
     let time_of = |mark| if let Mark::Line(line) = mark { Some(at(10 * line as u64)) } else { None };
-    reading.date(&(at(0)..=at(30)), time_of, &[Difference { kind, during: at(5)..=at(5), thread: None }]);
+    reading.date(
+        &(at(0)..=at(30)),
+        time_of,
+        |line| line,
+        &[Difference { kind, during: at(5)..=at(5), thread: None }],
+    );
     assert_eq!(
         reading.tests.iter().map(|it| it.refusal.is_some()).collect::<Vec<_>>(),
         [true, true, false, false]

@@ -125,7 +125,8 @@ impl Tester<'_> {
         };
         let differences: Vec<_> = incidents.into_iter().filter_map(difference).collect();
         let (part, cluster) = (began..=self.now(), self.cluster());
-        reading.date(&part, |mark| time_of_mark(&cluster, host, mark), &differences);
+        let write_of = |line| cluster.write_of_line(host, line);
+        reading.date(&part, |mark| time_of_mark(&cluster, host, mark), write_of, &differences);
     }
 
     /// Where the first failed test of a part that has just ended shows. `end` is the sign of the part.

@@ -233,7 +233,9 @@ class Runners(WithSuite):
         messages = {test["name"]: test["message"] for test in report["tests"]}
         self.assertRegex(messages["t/sums.t[2]"], r"(?s)got: '2'.*not ok 2 - carries")
         self.assertIn("no database", messages["t/dies.t[2]"])
-        self.assertEqual(self.once("--test", "t/later.t", "--", "prove", "-v", status=2), {"t/later.t": "skipped"})
+        self.assertEqual(
+            self.once("--test", "t/later.t", "--", "prove", "-v", status=2), {"t/later.t": "skipped"}
+        )
 
     def test_build_tools_behind_a_script_run_and_name_their_tests(self):
         xml = "<testsuite><testcase classname='A' name='b'/></testsuite>"

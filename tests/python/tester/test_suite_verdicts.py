@@ -27,6 +27,12 @@ COMPUTING = """    def test_computing(self):
         sum(range(20_000_000))
         self.assertGreater(time.monotonic(), deadline)
 """
+TAP = """import ctypes
+print("1..3\\nnot ok 1 - early", flush=True)
+ctypes.CDLL(None).msgget(0, 0o600)
+print("not ok 2 - queue", flush=True)
+print("not ok 3 - late", flush=True)
+"""
 GO = """package a
 import ("syscall"; "testing"; "time")
 func TestEarlyWrong(t *testing.T) { t.Fail() }
@@ -67,7 +73,9 @@ class Verdicts(WithSuite):
         self.assertEqual(self.saved(), [])
         self.assertIn("add --compare", self.text)
         # The notice on standard error precedes the other seeds.
-        self.assertRegex(self.text, r"(?s)seed 1 fails in test_t.T.test_broken.*1 != 2.*running the other seeds")
+        self.assertRegex(
+            self.text, r"(?s)seed 1 fails in test_t.T.test_broken.*1 != 2.*running the other seeds"
+        )
         self.assertIn("Result: INVALID, with a failure in 8 of 8 seeds.", self.text)
 
     def test_a_few_seeds_call_no_test_steady(self):
@@ -117,9 +125,7 @@ class Verdicts(WithSuite):
         self.assertIn("joins a multicast group", self.text)
 
     def test_a_refused_call_hides_no_other_failure_in_tap(self):
-        lines = "print('1..3\\nnot ok 1 - early', flush=True)", "__import__('ctypes').CDLL(None).msgget(0, 0o600)"
-        lines += "print('not ok 2 - queue', flush=True)", "print('not ok 3 - late', flush=True)"
-        self.put("tap.py", "\n".join(lines))
+        self.put("tap.py", TAP)
         found = verdicts(self.search("--", UNITTEST[0], "tap.py", status=1, seeds=1))
         self.assertEqual(found, {"early": "failed", "queue": "unknown", "late": "failed"})
 

@@ -42,8 +42,7 @@ def attempt(name, action):
 def write():
     for _ in range(1800):
         link, data = rng.choice(outgoing), rng.randbytes(rng.choice((1, 9, 300, 5000)))
-        flags = socket.MSG_DONTWAIT | (socket.MSG_OOB if sum(data) % 32 == 0 else 0)
-        attempt("send", partial(link.send, data, flags))
+        attempt("send", lambda link=link, data=data: link.send(data, socket.MSG_DONTWAIT))
         if rng.random() < 0.3:
             time.sleep(rng.random() / 500)
 

@@ -9,6 +9,7 @@ from tester.test_suites import UNITTEST, WithSuite, verdicts
 
 NODE = """const { describe, it, test } = require("node:test");
 test("adds", () => console.log("not ok 7 - invented"));
+test("adds", () => {});
 test("rows", async (t) => { await t.test("one", { skip: true }); await t.test("two"); });
 test("empty", async (t) => { await t.test("one", { skip: true }); });
 describe("sums", () => { it("carries", () => { throw new Error("too small"); }); it.todo("rounds"); });
@@ -138,7 +139,7 @@ class Runners(WithSuite):
         self.require("npm")
         self.put("a.test.js", NODE)
         self.put("package.json", json.dumps({"scripts": {"test": "NODE_OPTIONS=--no-warnings node --test"}}))
-        expected = {"adds": "passed", "rows": "passed", "empty": "skipped"}
+        expected = {"adds": "passed", "adds[2]": "passed", "rows": "passed", "empty": "skipped"}
         expected.update({"sums > carries": "failed", "sums > rounds": "skipped"})
         found = self.once("--", "npm", "test", status=1)
         self.assertEqual(found, {f"a.test.js > {name}": it for name, it in expected.items()})

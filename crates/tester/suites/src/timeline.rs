@@ -70,7 +70,7 @@ impl Reading {
             }
             let to = time(Some(Mark::Line(*line))).unwrap_or(*part.end()).max(from);
             times.entry(test.as_str()).or_default().push(from..=to);
-            // A write takes no time, so a call at the time of a line has come before it.
+            // A write may take no time, so a call at the time of a line has come before it.
             next = to + Duration::from_nanos(1);
         }
         let busy = merged(times.values().flatten());

@@ -3,7 +3,7 @@
 "use strict";
 
 const { relative, resolve } = require("path");
-const { emit, importsRunner, result } = require("./preload.cjs");
+const { emit, importsRunner, result, settings } = require("./preload.cjs");
 
 function outcomeOf({ hasPassed, data, children }) {
   if (data.todo !== undefined && data.todo !== false) return "skipped";
@@ -21,6 +21,13 @@ function messageOf({ data, children }) {
   return typeof text === "string" ? text.replace(/\n +at .*(\bnode:|\/node_tests\.cjs:).*/g, "") : "";
 }
 
+// Several tests may have one name, as when a file declares them in a loop. A grade keeps the name's points together.
+const counts = new Map();
+function numbered(name) {
+  counts.set(name, (counts.get(name) ?? 0) + 1);
+  return counts.get(name) > 1 && settings().follows ? `${name}[${counts.get(name)}]` : name;
+}
+
 function report(test, path) {
   const { data, children } = test;
   const name = [...path, data.name];
@@ -29,7 +36,7 @@ function report(test, path) {
     const isExplained = children.some((child) => outcomeOf(child) === "failed");
     if (outcomeOf(test) !== "failed" || isExplained) return;
   }
-  result(name.join(" > "), outcomeOf(test), messageOf(test));
+  result(numbered(name.join(" > ")), outcomeOf(test), messageOf(test));
 }
 
 module.exports = async function* (events) {

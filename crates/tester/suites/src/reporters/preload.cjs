@@ -33,7 +33,9 @@ function settings() {
 
 function isChosen(name) {
   const { chosen } = settings();
-  return chosen.length === 0 || chosen.some((it) => name === it || name.startsWith(`${it}[`));
+  // Tests of one name get their numbers only in the report, so they run together.
+  const covers = (it) => name === it || name.startsWith(`${it}[`) || name === it.replace(/\[\d+\]$/, "");
+  return chosen.length === 0 || chosen.some(covers);
 }
 
 // An item's place depends only on its name, so any of them keep their order without the others.

@@ -130,7 +130,7 @@ class Images(WithImages):
 
     def test_an_image_without_a_shell_refuses_the_syntax_of_one(self):
         save(self.folder / "images.tar", image(Layer().programs("true").whiteout("/usr/bin/sh")))
-        self.system(r"""true 'a && $b' "c;d" \| e=f""" + "\n  continued")
+        self.system(r"""true 'a && $b' "c;d" \| e=f""" + "\n  --continued")
         self.passes()
         for line in ["true && a", "true ; a", "true | a", "true >a", 'true "$A"', "A=b true", "true\n/a"]:
             with self.subTest(line):

@@ -45,7 +45,7 @@ impl Fleet {
         };
         let mut servers = Vec::new();
         for role in &roles {
-            check_lines(role.table.get("ready"), base, None)?;
+            check_lines(role.table.get("ready"), base)?;
             for &id in &role.ids {
                 let scope = scope(id)?.with_env(role.table.entries("env")?, true)?;
                 let container = services::container(&role.table, &scope, &images)?;
@@ -53,7 +53,7 @@ impl Fleet {
             }
         }
         for member in &members {
-            check_lines(member.table.get("ready"), base, None)?;
+            check_lines(member.table.get("ready"), base)?;
             servers.push(member.server(top, &scope(member.id)?)?);
         }
         Ok(Self { scope: scope(1)?, servers, layout, images, compose, is_built })

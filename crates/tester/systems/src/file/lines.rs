@@ -1,18 +1,15 @@
 //! Refuses a second command in a text whose lines are joined. It would never run, and so could never fail.
+//!
+//! Which words are programs is known only on the host. So a line counts as a command unless it cannot be one.
 
 use std::path::Path;
 
-use ovid_images::container::Container;
-use ovid_shell::{Word, commands, in_path, is_executable, program};
+use ovid_shell::{Word, commands, is_executable, program};
 
 use crate::document::{Item, Mistake};
 
-/// `base` is the working directory, unless the commands run in a container.
-pub(super) fn check_lines<'a>(
-    items: impl IntoIterator<Item = Item<'a>>,
-    base: &Path,
-    container: Option<&Container>,
-) -> Result<(), Mistake> {
+/// `base` is the folder of the file.
+pub(super) fn check_lines<'a>(items: impl IntoIterator<Item = Item<'a>>, base: &Path) -> Result<(), Mistake> {
     for item in items.into_iter().flat_map(Item::list) {
         let (text, key) = (item.text()?, item.key);
         if let Some(line) = line_after_comment(text) {
@@ -22,9 +19,9 @@ pub(super) fn check_lines<'a>(
             );
             return Err(item.mistake_at(line, what));
         }
-        if let Some(line) = second_command(text, base, container) {
+        if let Some(line) = second_command(text, base) {
             let what = format!(
-                "`{line}` looks like a second command, but the lines of `{key}` are joined, so it would become \
+                "`{line}` may be a second command, but the lines of `{key}` are joined, so it would become \
                  arguments and never run. End the line before it with && to run both, or with \\ to continue it"
             );
             return Err(item.mistake_at(line, what));
@@ -39,69 +36,53 @@ fn line_after_comment(text: &str) -> Option<&str> {
     later.find(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// A line that is a command of its own, but would become arguments of the line before it. An indented line is
-/// a continuation, unless it repeats a program of the text.
-fn second_command<'a>(text: &'a str, base: &Path, container: Option<&Container>) -> Option<&'a str> {
-    let margin = |word: &Word| {
-        let line = &text[text[..word.span.start].rfind('\n').map_or(0, |at| at + 1)..];
-        line.len() - line.trim_start().len()
-    };
+/// A line that may be a command of its own, but would become arguments of the line before it.
+fn second_command<'a>(text: &'a str, base: &Path) -> Option<&'a str> {
     let all = commands(text);
-    let programs: Vec<_> = all.iter().filter_map(|words| program(words).first()).collect();
-    for words in all.iter().map(|words| program(words)) {
-        for (place, word) in words.iter().enumerate().skip(1) {
-            let gap = &text[words[place - 1].span.end..word.span.start];
-            if !gap.contains('\n') || gap.contains('\\') {
-                continue;
+    let mut previous: &[Word] = &[];
+    for words in &all {
+        for (place, word) in words.iter().enumerate() {
+            if text[word.span.start..].starts_with('#') {
+                return None;
             }
-            let is_repeated = programs.iter().any(|it| it.text == word.text);
-            let is_second = if margin(word) > margin(&words[0]) {
-                is_repeated && !wants_argument(&words[..place])
-            } else {
-                word.text == words[0].text
-                    || container.is_some_and(|it| is_program_in(it, word))
-                    || (is_repeated || is_command(text, &words[place..], base))
-                        && !wants_argument(&words[..place])
-            };
-            if is_second {
+            let gap = previous.last().map_or("", |it| &text[it.span.end..word.span.start]);
+            // Any other character in the gap is an operator or a backslash.
+            let is_joined = gap.contains('\n') && gap.chars().all(|it| it.is_whitespace() || it == ')');
+            let is_awaited = !gap.contains(')') && wants_argument(program(previous));
+            if is_joined && !is_awaited && !is_argument(word, base) {
                 return text[word.span.start..].lines().next();
+            }
+            previous = &words[..=place];
+            if let Some(line) = quoted_script(text, previous).and_then(|it| second_command(it, base)) {
+                return Some(line);
             }
         }
     }
     None
 }
 
-/// Whether the words begin with a program, perhaps after variables for it on the same line.
-fn is_command(text: &str, words: &[Word], base: &Path) -> bool {
-    let first = &words[0];
-    let is_variable = first.text.starts_with(|it: char| it.is_ascii_uppercase()) && first.text.contains('=');
-    let is_on_line = |word: &&Word| !text[first.span.start..word.span.start].contains('\n');
-    let behind = program(words).first().filter(|_| is_variable).filter(is_on_line);
-    [Some(first), behind].into_iter().flatten().any(|word| is_program(text, word, base))
+/// The script of `sh -c`, if the words end with one. Its lines are joined like all others.
+fn quoted_script<'a>(text: &'a str, words: &[Word]) -> Option<&'a str> {
+    let [.., shell, option, script] = words else { return None };
+    let takes_script = ["sh", "bash", "dash"].contains(&shell.name()) && option.text.ends_with('c');
+    let spelling = text[script.span.clone()].strip_prefix(['\'', '"'])?;
+    spelling.strip_suffix(['\'', '"']).filter(|_| takes_script)
 }
 
-fn is_script(word: &Word, base: &Path) -> bool {
-    word.text.contains('/') && is_executable(&base.join(word.text.trim_start_matches("$PWD/")))
-}
-
-fn is_program(text: &str, word: &Word, base: &Path) -> bool {
-    let spelling = &text[word.span.start..];
-    let value = spelling.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '_');
-    let assigns_output = ["=$(", "=\"$(", "=`"].iter().any(|it| value.starts_with(it));
-    // The build may not have made the program yet.
-    let is_unbuilt = word.text.starts_with("./") && !base.join(&word.text).exists();
-    let is_installed = !word.text.contains('/') && in_path(&word.text).is_some();
-    assigns_output
-        || is_script(word, base)
-        || is_unbuilt
-        || is_installed
-        || COMMON.split(' ').any(|it| it == word.name())
-}
-
-fn is_program_in(container: &Container, word: &Word) -> bool {
-    let is_executable = |path: &Path| container.image.mode(path).is_some_and(|it| it & 0o111 != 0);
-    word.text.contains('/') && is_executable(&container.root.directory.join(&word.text))
-        || !container.has_shell() && !word.text.starts_with('-')
+/// Whether a word is an option, a redirection, a number, an address, a placeholder or a file of data.
+fn is_argument(Word { text, .. }: &Word, base: &Path) -> bool {
+    let after_number = text.trim_start_matches(|it: char| it.is_ascii_digit());
+    if text.starts_with('-') || after_number.is_empty() || after_number.starts_with(['<', '>']) {
+        return true;
+    }
+    // The shell's own `:`, `{` and `.` are commands, and a variable may be or precede one.
+    if text.len() == 1 || text.contains(['=', '$']) {
+        return false;
+    }
+    let path = base.join(text);
+    text.contains(':')
+        || text.starts_with('{')
+        || text.contains(['/', '.']) && path.exists() && !is_executable(&path)
 }
 
 /// Whether the next word of a command is an argument, even if it is the name of a program.
@@ -117,19 +98,16 @@ fn wants_argument(words: &[Word]) -> bool {
         || operands == 1 && ["chroot", "flock", "ssh"].contains(&name)
 }
 
-/// The shell's own words, and programs that a host may have although this machine's `PATH` does not.
-const COMMON: &str = "! . [ [[ bash cargo case cd cmp curl docker eval exec exit export for grep if java make npm \
-    ovid-control psql pytest python python3 set sh source test until while";
-/// Programs whose first operand is another program, a script or a subcommand.
-const LAUNCHERS: &str = "bash bun cargo dash deno docker dotnet git go gradle java make mvn node nohup npm npx perl \
-    php pnpm python ruby setsid sh stdbuf sudo uv xargs yarn";
+/// Programs that do nothing useful without another program, a script or a subcommand as their first operand.
+const LAUNCHERS: &str = "bash bun cargo dash deno docker dotnet git go java node nohup npm npx perl php pnpm python \
+    ruby setsid sh stdbuf sudo uv xargs";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn ignored_line(text: &str) -> Option<&str> {
-        line_after_comment(text).or_else(|| second_command(text, Path::new("/"), None))
+        line_after_comment(text).or_else(|| second_command(text, Path::new("/")))
     }
 
     #[test]
@@ -138,33 +116,36 @@ mod tests {
             ("true", "false"),
             ("pytest -q", "./audit"),
             ("ask a | grep 1", "ask b | grep 2"),
-            ("ask a", "         ask b"),
+            ("ask a", "         installed-later b"),
             ("ask a", "total=$(ask b)"),
+            ("total=$(ask a)", "[ $total = 1 ]"),
             ("ask a", "! ask b"),
-            ("ask a", "cat b"),
-            ("ask a", "MODE=x cat b"),
-            ("ask a", "$PWD/bin/sh b"),
-            ("python3 ask.py run", "./audit"),
+            ("make", "./audit"),
+            ("ask a", "MODE=x:y cat b"),
+            ("ask a", "  $TOOL b"),
+            ("find -exec ask {} \\;", "audit"),
             ("ask a # why", "  && ask b"),
         ] {
             assert_eq!(ignored_line(&format!("{first}\n{second}")), Some(second.trim()));
         }
+        assert_eq!(ignored_line("bash -ec 'ask a\n  audit'"), Some("audit"));
     }
 
     #[test]
     fn a_line_that_continues_a_command_is_accepted() {
         for text in [
             "ask a &&\nask b",
+            "ask a\n| grep b",
             "ask a \\\nask b",
             "ask\n--all",
-            "ask\n  cat",
+            "ask\n  n1:80\n  {address}\n  17\n  2>log",
+            "ask\n  /etc/passwd",
             "go\ntest ./...",
-            "python3.11 -S\n./audit",
             "flock lock\ntest -e a",
-            "ask '#'\n--all # why\n",
-            "dd\nif=a",
-            "ask\n--with cat",
             "poetry run\npytest",
+            "if ask; then\n  audit; fi",
+            "ask '#'\n--all # why\n",
+            "ask --query 'first;\nsecond\nthird'",
         ] {
             assert_eq!(ignored_line(text), None, "{text}");
         }

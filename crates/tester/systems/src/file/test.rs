@@ -21,7 +21,7 @@ pub(crate) struct Test {
     pub(crate) suite: Option<Suite>,
     /// Runs once before all seeds, outside virtual time.
     pub(crate) build: Option<Command>,
-    /// The exit statuses by which a `run` command says that the system has not served it.
+    /// The exit statuses by which a `run` command or a `check` says that the system has not served it.
     pub(crate) unavailable: Vec<u64>,
     /// The folder of the commands, as the file names it.
     pub(crate) folder: Option<PathBuf>,
@@ -96,11 +96,7 @@ impl Test {
         }
         let joined =
             ["run", "once", "check", "check-once", "suite"].into_iter().filter_map(|key| table.get(key));
-        check_lines(
-            joined.chain(table.entries("cases")?),
-            base,
-            tester.and_then(|it| it.container.as_deref()),
-        )?;
+        check_lines(joined.chain(table.entries("cases")?), base)?;
         let mut commands = listed_commands(&table, &scope, base)?;
         let is_implied = LOAD_KEYS.iter().all(|key| table.get(key).is_none());
         let template = table.get("template");
@@ -122,8 +118,8 @@ impl Test {
             suite = implied_suite(&mut commands, base);
         }
         let unavailable = table.get("unavailable");
-        if let Some(item) = unavailable.filter(|_| table.get("run").is_none()) {
-            return Err(item.mistake("`unavailable` has no effect without `run`"));
+        if let Some(item) = unavailable.filter(|_| table.get("run").or(table.get("check")).is_none()) {
+            return Err(item.mistake("`unavailable` has no effect without `run` or `check`"));
         }
         let unavailable = unavailable.into_iter().flat_map(Item::list).map(|item| item.integer(1..=255));
         // A Compose project is tested without commands too.

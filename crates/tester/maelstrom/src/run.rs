@@ -243,6 +243,11 @@ impl Run {
         self.outages.first_unanswered
     }
 
+    /// The nodes that have stopped serving requests, and have not resumed after the faults.
+    pub(crate) fn stopped_nodes(&self) -> Vec<u32> {
+        self.present().into_iter().filter(|&node| self.outages.is_lasting(node)).collect()
+    }
+
     /// Aborts the run because of an error that is not visible in the history.
     pub fn fail(&mut self, what: String) {
         self.trouble.get_or_insert(what);
@@ -310,13 +315,14 @@ impl Run {
                 self.clients.start(now);
                 Phase::Loading { until: now + self.settings.time_limit }
             }
-            Phase::Loading { until } if until <= now => {
+            Phase::Loading { until } if until <= now || self.has_recovered_in_overtime() => {
                 self.end_faults(now);
                 Phase::Draining
             }
             Phase::Draining if is_idle && self.load.has_last_calls() => {
                 Phase::Quiet { until: now + self.settings.quiet }
             }
+            Phase::Draining if is_idle && self.needs_overtime() => self.begin_overtime(now),
             Phase::Draining if is_idle => Phase::Over,
             Phase::Quiet { until } if until <= now => {
                 self.clients.cover(&self.nodes.present());
@@ -337,6 +343,26 @@ impl Run {
         }
         // The new phase may already be complete, for example if its duration is zero.
         self.enter_next_phase(now);
+    }
+
+    /// `ovid test` has its own check for progress, and a run without any success is invalid anyway.
+    fn needs_overtime(&self) -> bool {
+        self.thorough.is_none()
+            && self.outages.overtime.is_none()
+            && self.outages.has_any(&self.present())
+            && self.load.tallies().values().any(|tally| tally.ok > 0)
+    }
+
+    /// The nodes get as long as they would have for final reads.
+    fn begin_overtime(&mut self, now: Time) -> Phase {
+        self.outages.overtime = Some(now);
+        self.nemesis = Nemesis::new(self.settings.nemesis_interval, self.rng.fork(), now, &BTreeSet::new());
+        self.clients.start(now);
+        Phase::Loading { until: now + self.settings.quiet + FINAL_READS_TIMEOUT }
+    }
+
+    fn has_recovered_in_overtime(&self) -> bool {
+        self.outages.overtime.is_some() && !self.outages.has_any(&self.present())
     }
 
     fn send(&mut self, now: Time, from: Party, to: Party, body: Body) {

@@ -29,6 +29,11 @@ pub fn of(run: &Run, options: &Options, work: Duration) -> Report {
     }
     check_successes(&mut report, run, options);
     check_availability(&mut report, run, options);
+    for node in run.stopped_nodes() {
+        report.doubt(format!(
+            "n{node} stopped serving requests, and did not resume although no fault was left."
+        ));
+    }
     // Among several seeds, some may miss the faults by chance.
     if run.has_missed_faults() && !options.has_several_seeds {
         report.doubt("No fault was injected.".to_owned());

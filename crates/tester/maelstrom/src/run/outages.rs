@@ -1,5 +1,8 @@
 //! Detects nodes that stop serving requests. Most checkers accept such a node, because it never returns a
 //! wrong result.
+//!
+//! The faults last until the end of the load, so an outage at that time proves nothing. The load then goes on
+//! without faults, and only a node that serves nothing in this *overtime* leaves the run without a verdict.
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
@@ -13,12 +16,15 @@ pub(super) struct Outages {
     nodes: SortedMap<u32, Outage>,
     /// The earliest operation that timed out.
     pub(super) first_unanswered: Option<usize>,
+    /// When the overtime has begun.
+    pub(super) overtime: Option<Time>,
 }
 
 /// The requests that were sent to a node since it last served one.
 #[derive(Default)]
 struct Outage {
     since: Time,
+    last_sent: Time,
     timeouts: u64,
     errors: u64,
 }
@@ -30,6 +36,7 @@ impl Outages {
             self.first_unanswered.get_or_insert(operation);
         }
         let outage = self.nodes.entry(node).or_default();
+        outage.last_sent = outage.last_sent.max(sent);
         match reply {
             Reply::Answered(_) => *outage = Outage { since: now, ..Outage::default() },
             Reply::Error { code, .. } if Code::is_refusal(*code) => {
@@ -41,9 +48,19 @@ impl Outages {
         }
     }
 
+    pub(super) fn has_any(&self, nodes: &[u32]) -> bool {
+        nodes.iter().any(|&node| self.remark(node).is_some())
+    }
+
+    /// Whether `node` was asked in the overtime, and has not served since its outage began.
+    pub(super) fn is_lasting(&self, node: u32) -> bool {
+        let was_asked = |start| self.nodes.get(&node).is_some_and(|it| it.last_sent >= start);
+        self.overtime.is_some_and(was_asked) && self.remark(node).is_some()
+    }
+
     /// Describes the outage of `node`, if it lasted until the end of the run.
     pub(super) fn remark(&self, node: u32) -> Option<String> {
-        let Outage { since, timeouts, errors } = self.nodes.get(&node)?;
+        let Outage { since, timeouts, errors, .. } = self.nodes.get(&node)?;
         let since = seconds(since.as_nanos());
         if *errors == 0 && *timeouts >= TIMEOUTS_MIN {
             return Some(format!(

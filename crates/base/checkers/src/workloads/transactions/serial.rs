@@ -9,8 +9,8 @@
 //! lock on each key that the second part writes, so that conflicting transactions cannot overlap.
 //!
 //! The problem is NP-complete. A small history is always searched exhaustively. If the search of a larger one
-//! reaches its limit, the verdict rests on the dependency graph alone, as it does in Elle, and the statistics
-//! report `exact` as false.
+//! reaches its limit, the verdict is unknown. Real time leaves few orders to try, and most stores respect it
+//! without promising to. So the search first looks for such an order, which also satisfies the weaker model.
 //!
 //! Source: Biswas and Enea, "On the Complexity of Checking Transactional Consistency" (OOPSLA 2019), section
 //! 4.
@@ -39,12 +39,30 @@ pub(super) fn check(report: &mut Report, transactions: &[RegisterTransaction], m
         Model::RepeatableRead | Model::Serializable => ("no serial order", "serial order"),
         Model::StrictSerializable => ("no serial order", "serial order that respects real time"),
     };
-    let mut search = Search::new(transactions, model);
+    let has_timely_order = |model| {
+        let mut search = Search::new(transactions, model, true);
+        search.run(search_budget(limit, search.parts.len())) == Some(true)
+    };
+    let is_strict = model == Model::StrictSerializable;
+    if !is_strict && has_timely_order(Model::Serializable)
+        || model == Model::SnapshotIsolation && has_timely_order(model)
+    {
+        report.figure("exact", true);
+        return;
+    }
+    let mut search = Search::new(transactions, model, is_strict);
     let is_small = transactions.iter().filter(|one| one.took_effect(model)).count() <= SMALL;
     let found = search.run(if is_small { u64::MAX } else { search_budget(limit, search.parts.len()) });
     report.figure("exact", found.is_some());
-    if found == Some(false) {
-        report.violation(kind, || search.describe(transactions, order));
+    match found {
+        Some(true) => {}
+        Some(false) => report.violation(kind, || search.describe(transactions, order)),
+        None => report.inconclusive(
+            format!(
+                "The search for a valid {order} reached its limit. A higher --search-limit may decide it."
+            ),
+            Vec::new(),
+        ),
     }
 }
 
@@ -74,7 +92,7 @@ struct Part {
 
 /// Returns the parts of the transactions that took effect, by start time. An indeterminate transaction whose
 /// writes nobody read is left out, because it may have aborted.
-fn parts(transactions: &[RegisterTransaction], model: Model) -> Vec<Part> {
+fn parts(transactions: &[RegisterTransaction], model: Model, respects_time: bool) -> Vec<Part> {
     let (mut parts, mut rng) = (Vec::new(), Rng::new(0));
     for (number, transaction) in transactions.iter().enumerate().filter(|(_, one)| one.took_effect(model)) {
         let (mut reads, mut writes) = (SortedMap::new(), SortedMap::new());
@@ -92,11 +110,7 @@ fn parts(transactions: &[RegisterTransaction], model: Model) -> Vec<Part> {
             parts.push(Part {
                 transaction: number,
                 begun_ns: transaction.begun_ns,
-                completed_ns: if model == Model::StrictSerializable {
-                    transaction.completed_ns
-                } else {
-                    u64::MAX
-                },
+                completed_ns: if respects_time { transaction.completed_ns } else { u64::MAX },
                 reads,
                 writes,
                 hash: u128::from(rng.number()) << 64 | u128::from(rng.number()),
@@ -141,8 +155,8 @@ enum Obstacle {
 }
 
 impl Search {
-    fn new(transactions: &[RegisterTransaction], model: Model) -> Self {
-        let parts = parts(transactions, model);
+    fn new(transactions: &[RegisterTransaction], model: Model, respects_time: bool) -> Self {
+        let parts = parts(transactions, model, respects_time);
         let mut readers: SortedMap<Version, SortedSet<usize>> = SortedMap::new();
         for (index, part) in parts.iter().enumerate() {
             for version in &part.reads {

@@ -166,3 +166,17 @@ fn a_node_that_stops_serving_gets_a_remark() {
     assert!(failing.starts_with("n1 served no request from "), "{failing}");
     assert_eq!(remarks(unreplicated), "");
 }
+
+#[test]
+fn only_a_node_that_stays_out_in_the_overtime_has_stopped() {
+    let world =
+        read_committed(
+            1,
+            |memory, message| {
+                if memory.values.len() < 30 { unreplicated(memory, message) } else { Vec::new() }
+            },
+        );
+    assert_eq!(world.run.stopped_nodes(), [1]);
+    let world = read_committed(1, unreplicated);
+    assert_eq!((world.run.stopped_nodes(), world.run.outages.overtime), (Vec::new(), None));
+}

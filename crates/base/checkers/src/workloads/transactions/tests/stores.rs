@@ -144,6 +144,8 @@ proptest! {
             let history = run(Store::Serial, &plans, kind);
             for model in MODELS {
                 assert_satisfies(&history, model, kind)?;
+                let verdict = transactions(&history, model, kind);
+                prop_assert_ne!(verdict.figures.get("exact"), Some(&Value::Bool(false)));
             }
         }
     }

@@ -44,6 +44,21 @@ class Sharing(WithProject):
             self.project(BOTH, script.replace("$STOP", stop), "# uses ovid-control", rest="volumes: {data: }")
             self.assertEqual("b lost" in self.ovid("--seed", 1, status=status), status == 1)
 
+    def test_a_planned_power_loss_hits_a_sidecar_too_or_is_no_hit(self):
+        top = "faults = ['power-loss']\ntime-limit = 2\nfault-interval = 0.3"
+        test = "[test]\nrun = './test.sh'\nunavailable = 9"
+        self.project(BOTH, "agent a 'echo new >>/data/file; id'", top, test, "volumes: {data: }")
+        self.passes()
+        self.assertIn("because of shared files", (self.folder / "store/latest/log.txt").read_text())
+        self.edit("system.toml", "[test]", "services.b.faults = []\n[test]")
+        self.refuses("No fault hit", "shares with b")
+
+    def test_volumes_can_be_borrowed_for_reading(self):
+        services = "a: {image: app, volumes: ['data:/data']}\nb: {image: app, volumes_from: ['a:ro']}"
+        script = "agent a 'echo a >/data/file; id'; same \"$(agent b 'exec 2>&-; echo b >/data/file; cat /data/file')\" a"
+        self.project(services, script, rest="volumes: {data: }")
+        self.passes()
+
     def test_a_wipe_leaves_the_volumes_of_other_containers(self):
         services = BOTH.replace("'data:/data'", "'data:/data', 'own:/own'")
         script = """

@@ -100,6 +100,7 @@ def mounts():
     folder = tempfile.mkdtemp()
     Path(folder, "a").write_text("bound\n")
     same(output_of("cat /b/a /c", volumes=[f"{folder}:/b:ro", f"{folder}/a:/c:ro"]), "bound\nbound\n")
+    same(output_of("exec 2>&-; echo new >/b/a; cat /b/a", volumes=[f"{folder}:/b:ro"]), "bound\n")
 
 
 if not client.images.list(IMAGE):

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ovid_agent::text::listed;
 use serde_json::json;
 
 use super::controls::Cause;
@@ -166,7 +167,11 @@ impl Cluster<'_> {
 
     /// Kills the victims. Returns those that the fault must start again.
     pub(super) fn strike(&mut self, fault: &Fault) -> anyhow::Result<Vec<u32>> {
-        let stopped: Vec<_> = fault.victims.iter().copied().filter(|&host| self.is_serving(host)).collect();
+        let mut victims = fault.victims.clone();
+        if fault.kind == Kind::PowerLoss {
+            victims.extend(self.extend_power_loss(fault));
+        }
+        let stopped: Vec<_> = victims.iter().copied().filter(|&host| self.is_serving(host)).collect();
         let (senders, receivers): (Vec<_>, Vec<_>) = self.withheld_links(fault).into_iter().unzip();
         if let Some(&host) = senders.first() {
             self.engine.call((host, receivers.clone()), move |engine| engine.retract(host, &receivers));
@@ -174,7 +179,7 @@ impl Cluster<'_> {
         if fault.kind == Kind::PowerLoss {
             self.cut_shared_power(&stopped);
         }
-        for &host in &fault.victims {
+        for host in victims {
             // The script of a server's setup or of a custom fault is spared.
             if hosts::is_server(host) && !stopped.contains(&host) && self.node(host).process.is_some() {
                 continue;
@@ -194,6 +199,37 @@ impl Cluster<'_> {
             }
         }
         Ok(stopped)
+    }
+
+    /// Containers that share files are on one machine, and while one of them runs, its page cache keeps those
+    /// files. Returns the others that lose power with a fault's victims, if the file allows that.
+    fn extend_power_loss(&mut self, fault: &Fault) -> Vec<u32> {
+        let blueprint = self.blueprint;
+        let disk_of = |id: u32| blueprint.binds().disk_of(id);
+        let running = blueprint.servers.iter().filter(|it| self.is_serving(it.id) && self.is_running(it.id));
+        let (hit, mut others): (Vec<_>, Vec<_>) = running.partition(|it| fault.victims.contains(&it.id));
+        others.retain(|other| hit.iter().any(|it| disk_of(it.id) == disk_of(other.id)));
+        if others.is_empty() {
+            return Vec::new();
+        }
+        let names = listed(others.iter().map(|it| blueprint.name(it.id)));
+        if hit.len() + others.len() <= blueprint.victims_max
+            && others.iter().all(|it| it.faults.contains(&Kind::PowerLoss))
+        {
+            self.annotate(Some(fault), &format!("also hits {names}, because of shared files"));
+            return others.iter().map(|it| it.id).collect();
+        }
+        if hit.iter().all(|it| others.iter().any(|other| disk_of(it.id) == disk_of(other.id))) {
+            self.seen.hits.pop_if(|last| *last == (fault.number, fault.kind));
+        }
+        let note = format!(
+            "A power loss could not take the files that its victim shares with {names}, because `victims` or \
+             `faults` keeps the fault from hitting them together."
+        );
+        if !self.seen.notes.contains(&note) {
+            self.seen.notes.push(note);
+        }
+        Vec::new()
     }
 
     /// After half of the faults with failing syncs, the victims restart and read what their disks really

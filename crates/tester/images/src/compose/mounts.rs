@@ -89,12 +89,16 @@ impl Storage {
     pub(super) fn finish(&self, services: &mut [&mut Service]) -> anyhow::Result<()> {
         for place in 0..services.len() {
             for entry in self.borrowings.get(&services[place].name).into_iter().flatten() {
-                // Compose 5 does not pass the mode on to Docker, so a project may have come to rely on that.
-                let name = entry.split(':').next().unwrap_or_default();
+                let (name, mode) = entry.split_once(':').unwrap_or((entry, ""));
                 let lender = services.iter_mut().find(|it| it.name == name);
                 let lender = lender
                     .with_context(|| format!("`volumes_from` names {entry}, which is no active service"))?;
-                let (mounts, binds) = lend(lender);
+                let (mut mounts, mut binds) = lend(lender);
+                // The specification and Docker have this mode, although Compose 5 does not pass it on.
+                let of_binds = binds.iter_mut().map(|it| &mut it.is_read_only);
+                for is_read_only in mounts.iter_mut().map(|it| &mut it.is_read_only).chain(of_binds) {
+                    *is_read_only |= mode == "ro";
+                }
                 borrow(Arc::make_mut(&mut services[place].container), mounts, binds);
             }
         }

@@ -170,7 +170,7 @@ impl Cluster<'_> {
                 } else {
                     // No volume has a slash at the start of its name.
                     let name = format!("/{}{}", self.docker.containers.len(), target.display());
-                    (mount.source, mount.is_read_only) = (MountSource::Shared(Share::new(name, None)), false);
+                    mount.source = MountSource::Shared(Share::new(name, None));
                     recipe.uploads.push((target, items.into()));
                     self.docker.check_uploads(Some(recipe))?;
                 }

@@ -54,13 +54,13 @@ def check_text(test, text, count=4):
 class Commands(InFolder):
     def test_real_sanitizers_fail_a_seed(self):
         self.put("bugs.c", BUGS)
-        self.put("system.toml", '[test]\nonce = "./bugs || true"\n')
-        for name, what in (
-            ("thread", "data race"),
-            ("address", "heap-buffer"),
-            ("undefined", "integer overflow"),
+        for name, what, command in (
+            ("thread", "data race", "./bugs 2>&1 | sed 's/^/[bugs] /'"),
+            ("address", "heap-buffer", "ASAN_OPTIONS=log_path=report ./bugs || true"),
+            ("undefined", "integer overflow", "./bugs 2>>log"),
         ):
             with self.subTest(name):
+                self.put("system.toml", f'[test]\nonce = "{command}"\n')
                 build = ["cc", f"-fsanitize={name}", "-pthread", "-o", "bugs", "bugs.c"]
                 subprocess.run(build, cwd=self.folder, check=True)
                 shown = self.report("--seed", 1, status=1)["shown"]
@@ -73,7 +73,9 @@ class Commands(InFolder):
         check_text(self, self.ovid("--seeds", 2, status=1))
         self.edit("system.toml", "[test]", 'sanitizers = "note"\n[test]')
         check_text(self, self.ovid("--seeds", 2, status=0))
-        self.assertEqual(self.ovid("--seed", 1, status=0).count("sanitizer printed"), 1)
+        for ending in ("2>/dev/null", "2>&1 | cat >/dev/null"):
+            self.put("system.toml", f'sanitizers = "note"\n[test]\nonce = "python3 -S script.py {ending}"\n')
+            self.assertEqual(self.ovid("--seed", 1, status=0).count("sanitizer printed 4"), 1)
         self.edit("system.toml", "note", "off")
         self.assertIn('must be "fail" or "note"', self.ovid(status=2))
 

@@ -371,11 +371,18 @@ class WithServers(WithSuite):
 
 class Checks(WithSuite):
     def test_failed_tries_are_quoted_and_a_check_can_run_once(self):
-        self.put("system.toml", "[test]\ncheck = '[ -e seen ] || (touch seen; echo $((6 * 7)) lost; false)'")
+        self.put("late", "#!/bin/sh\n[ $(date +%s) -gt $(cat began) ] || (echo $((6 * 7)) lost; sleep 1; false)")
+        self.put("system.toml", "[test]\nonce = 'date +%s >began'\ncheck = './late'")
         self.assertEqual(self.search(status=0)["seeds"][0]["failed_tries"][0]["count"], 1)
         self.assertRegex(self.text, r"failed 2 times in 2 seeds.*\n +\| 42 lost")
         self.edit("system.toml", "check", "check-once")
         self.search("--", "system.toml", status=1)
+
+    def test_a_check_must_not_pass_because_of_its_own_failed_try(self):
+        self.put("system.toml", "[test]\ncheck = '[ -e seen ] || (touch seen; exit 75)'")
+        self.assertIn("its own try may have repaired", self.ovid("--seed=1", status=2))
+        self.edit("system.toml", "check", "unavailable = 75\ncheck")
+        self.ovid("--seed=1", status=0)
 
     def test_a_second_command_does_not_become_arguments(self):
         self.put("one", "#!/bin/sh\n")
@@ -388,10 +395,11 @@ class Checks(WithSuite):
             "cd .\n./two",
             "./one\novid-control heal",
             "./one\ntest -e a",
+            "./one\n    grep a b",
         ):
             self.put("system.toml", f"[test]\ncheck-once = '''\n{lines}\n'''")
             self.assertRegex(self.ovid(status=2), "system.toml:4: .* second command")
-        joined = ["./one &&\n./two", "./one\n  ./two", "./one \\\n./two", "./one\n--all", "sh\n./two"]
+        joined = ["./one &&\n./two", "./one \\\n./two", "./one\n--all", "sh\n./two"]
         for lines in [*joined, "timeout 5\n./two", './one "\n./two"', "./one\n./system.toml"]:
             self.put("system.toml", f"[test]\ncheck-once = '''\n{lines}\n'''")
             self.search(status=0)

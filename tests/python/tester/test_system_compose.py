@@ -269,6 +269,12 @@ class Inside(WithProject):
         self.edit("test.sh", "999", "1")
         self.assertIn("expected <b b 1 0>", self.ovid("--seed", 1, status=1))
 
+    def test_a_test_inside_a_service_must_use_a_server(self):
+        self.project(WEB, test="[test]\nservice = 'web'\nonce = 'id'")
+        self.refuses("a command gets data from a server")
+        self.edit("system.toml", "'id'", "'agent localhost id'")
+        self.passes()
+
     def test_a_once_command_fails_if_its_service_crashes_by_itself(self):
         test = """[test]\nservice = 'web'\nonce = 'agent localhost "exit 70"; sleep 5'"""
         self.project("web: {image: app, restart: always}", test=test)

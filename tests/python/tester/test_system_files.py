@@ -49,6 +49,9 @@ class PowerLoss(InFolder):
         self.folder.mkdir()
         self.check("ZeroRange")
 
+    def test_a_mapping_that_becomes_writable_later_loses_its_changes_too(self):
+        self.check("Protected")
+
     def test_a_failed_sync_of_a_mapping_can_be_repaired(self):
         self.write("StoreAgain")
         self.edit("system.toml", '"power-loss"', '"sync-error", "power-loss"')

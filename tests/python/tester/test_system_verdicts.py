@@ -81,10 +81,20 @@ class Recovery(WithServer):
             said = self.verdict(b"", 1, f"run = './ask'\n{more}")
             self.assertIn("No progress after healing: no server answered `./ask`", said)
 
-    def test_a_server_that_answers_only_with_refusals_gets_no_verdict(self):
-        self.assertRegex(self.verdict(b"ok, but error", 2), 'such as "ok but error".*`unavailable = 75`')
-        self.assertIn('such as "no"', self.verdict(b"no", 2))
+    def test_an_answer_that_only_the_faults_have_caused_gets_no_verdict(self):
+        self.assertRegex(self.verdict(b"no 2", 2), 'the answer "no #".*`unavailable = 75`')
         self.verdict(b"no", 0, "run = './ask'\nunavailable = 75")
+
+    def test_a_greeting_is_no_service(self):
+        reply = "(peer.sendall(b'hello\\n'), b'done\\n' if is_new else b'')[1]"
+        self.write(["kill"], "run = './ask'", reply)
+        self.put("ask", "#!/bin/bash\ncat </dev/tcp/n1/8000; true")
+        self.assertIn('the answer "hello"', self.ovid("--seed=1", status=2))
+
+    def test_an_answer_that_also_comes_without_faults_passes(self):
+        start = "import time\nif is_new: open('began', 'w').write(str(time.time()))\nbegan = float(open('began').read())"
+        self.write(["pause"], "run = './ask'", "b'ok' if time.time() < began + 2 else b'error: sold out'", start)
+        self.ovid("--seed=1", status=0)
 
     def test_a_command_that_waits_for_a_reply_blames_no_server(self):
         self.write(["kill"], "run = './ask'", "b'ok 1' if is_new else peer.recv(1)")

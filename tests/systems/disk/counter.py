@@ -140,6 +140,22 @@ class StoreAgain(Overwrite):
             time.sleep(0.1)
 
 
+class Protected(Overwrite):
+    """Maps its file for reading, and only then makes the mapping writable."""
+
+    def __init__(self):
+        file, self.libc = os.open("value", os.O_RDWR | os.O_CREAT), ctypes.CDLL(None)
+        os.ftruncate(file, 4096)
+        os.fsync(file)
+        self.libc.mmap.restype = ctypes.c_void_p
+        self.address = ctypes.c_void_p(self.libc.mmap(None, 4096, mmap.PROT_READ, mmap.MAP_SHARED, file, None))
+        assert self.libc.mprotect(self.address, 4096, mmap.PROT_READ | mmap.PROT_WRITE) == 0
+
+    def save(self, number):
+        ctypes.memmove(self.address, b"%08d" % number, 8)
+        sync_if_fixed("value")
+
+
 class ZeroRange(StoreAgain):
     """The second page marks a value as incomplete."""
 

@@ -1,6 +1,7 @@
 //! Finds the reports of Go's race detector and of the sanitizers in what programs print.
 //!
-//! The grader's `sanitizers.py` follows the same rules, because a lab can run without this program.
+//! The grader's `sanitizers.py` has these rules for lines without a prefix, because a lab can run without this
+//! program.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -34,6 +35,8 @@ pub struct Scanner {
     line: Vec<u8>,
     /// Set while it prints the run's first report.
     open: Option<Format>,
+    /// Whether its last complete line ends in equals signs.
+    follows_rule: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,6 +80,13 @@ impl Reports {
         }
     }
 
+    /// Takes the reports that were found in another way. They may be the same ones, so no counts are added.
+    pub fn merge(&mut self, other: Self) {
+        if other.count >= self.count.max(1) {
+            *self = other;
+        }
+    }
+
     pub fn is_failure(&self) -> bool {
         self.count > 0 && self.policy == Policy::Fail
     }
@@ -92,12 +102,13 @@ impl Reports {
         })
     }
 
-    fn take_line(&mut self, source: &str, Scanner { line, open }: &mut Scanner) {
+    fn take_line(&mut self, source: &str, Scanner { line, open, follows_rule }: &mut Scanner) {
         let line = line.trim_ascii_end();
-        if let Some(format) = heading(line) {
+        let is_rule = line.ends_with(b"==========");
+        if let Some(format) = heading(line, std::mem::replace(follows_rule, is_rule)) {
             self.count += 1;
             *open = (self.count == 1).then_some(format);
-        } else if line.starts_with(b"==========") || *open == Some(Format::Line) && !line.starts_with(b" ") {
+        } else if is_rule || *open == Some(Format::Line) && !line.starts_with(b" ") {
             *open = None;
         }
         if open.is_some() {
@@ -108,31 +119,25 @@ impl Reports {
     }
 }
 
-/// The format of the report that begins with this line. A sanitizer's complaints about itself are none.
-fn heading(line: &[u8]) -> Option<Format> {
-    let is_number = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit());
-    if line.starts_with(b"WARNING: ") || line.starts_with(b"==") {
-        let line = String::from_utf8_lossy(line);
-        let after_pid =
-            line.strip_prefix("==").and_then(|it| it.split_once("==")).filter(|it| is_number(it.0));
-        let parts: Vec<_> = after_pid.map_or(&*line, |it| it.1).splitn(3, ": ").collect();
-        let is_heading = match parts[..] {
-            ["WARNING", "DATA RACE"] => true,
-            ["WARNING" | "ERROR", tool, what] => {
-                tool.ends_with("Sanitizer") && !tool.contains(' ') && !what.starts_with("memory layout")
-            }
-            _ => false,
-        };
-        return is_heading.then_some(Format::Block);
+/// The format of the report that begins in this line, perhaps after a prefix. A sanitizer's complaints about
+/// itself are none.
+fn heading(line: &[u8], follows_rule: bool) -> Option<Format> {
+    memchr::memchr(b':', line)?;
+    let line = String::from_utf8_lossy(line);
+    // These words alone may be part of another message.
+    if line.strip_suffix("WARNING: DATA RACE").is_some_and(|prefix| prefix.is_empty() || follows_rule) {
+        return Some(Format::Block);
+    }
+    if let Some((before, what)) = line.split_once("Sanitizer: ") {
+        let level = before.trim_end_matches(char::is_alphanumeric);
+        let is_heading = level.ends_with("WARNING: ") || level.ends_with("ERROR: ");
+        return (is_heading && !what.starts_with("memory layout")).then_some(Format::Block);
     }
     // Go's panics have these words too, but no file, line and column before them.
-    let (place, rest) = line.split_at(memchr::memchr(b' ', line)?);
-    if !rest.starts_with(b" runtime error: ") {
-        return None;
-    }
-    let place = String::from_utf8_lossy(place);
-    let parts: Vec<_> = place.rsplitn(4, ':').collect();
-    matches!(parts[..], ["", column, row, file] if is_number(column) && is_number(row) && file.contains('.'))
+    let place = line.split_once(": runtime error: ")?.0.rsplit(' ').next()?;
+    let is_number = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit());
+    let parts: Vec<_> = place.rsplitn(3, ':').collect();
+    matches!(parts[..], [column, row, file] if is_number(column) && is_number(row) && file.contains('.'))
         .then_some(Format::Line)
 }
 

@@ -85,6 +85,8 @@ pub struct Cluster<'a> {
     executions: SortedMap<u64, Execution>,
     news: Vec<News>,
     pub seen: Observations,
+    /// The sanitizers' reports in redirected error output. A program may relay them to its own.
+    redirected_reports: Reports,
     /// Whether a task may be able to continue.
     has_changed: bool,
     /// Whether the time for faults is over.
@@ -194,6 +196,8 @@ struct Process {
     /// The log and the last bytes of standard output and of standard error.
     outputs: [(File, Vec<u8>); 2],
     scanners: [Scanner; 2],
+    /// For the error output that is redirected, by process id.
+    error_scanners: SortedMap<i32, Scanner>,
     /// For a client, its incomplete last line.
     line: Option<Vec<u8>>,
     /// By process id.
@@ -251,6 +255,7 @@ impl<'a> Cluster<'a> {
             executions: SortedMap::new(),
             news: Vec::new(),
             seen: Observations { sanitizers: Reports::new(blueprint.sanitizers), ..Observations::default() },
+            redirected_reports: Reports::new(blueprint.sanitizers),
             has_changed: false,
             is_healed: false,
             is_abandoned: false,
@@ -456,6 +461,7 @@ impl<'a> Cluster<'a> {
         if let Some(text) = self.misuse.take() {
             self.tell(News::Abandoned(Some(text)));
         }
+        self.seen.sanitizers.merge(std::mem::take(&mut self.redirected_reports));
         self.record("finish", &json!({}));
         for host in self.hosts() {
             // The end of the run is no crash.

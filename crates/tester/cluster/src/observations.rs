@@ -1,6 +1,6 @@
 //! What a cluster collects during a run, for the verdict and the report.
 
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_checkers::sanitizers::Reports;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,8 @@ pub struct Observations {
     pub has_asserting_server: bool,
     /// Whether the test has heard from a container through `docker`, and so without the network.
     pub has_container_output: bool,
+    /// The test's hosts whose commands have used a server from inside a service.
+    pub served_inside: SortedSet<u32>,
     /// The host of the first record that could not be read, and what was wrong.
     pub malformed: Option<(String, String)>,
     pub signs: Signs,

@@ -28,7 +28,8 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_stepper::{
-    Discard, DiskUse, Error, Files, Notice, Program, Resource, StartupCache, Step, Stepper, Stream, Variation,
+    Discard, DiskUse, Error, Files, Notice, Output, Program, Resource, StartupCache, Step, Stepper, Stream,
+    Variation,
 };
 
 use self::collisions::Collisions;
@@ -110,6 +111,10 @@ pub enum Event {
     Output(Stream, Vec<u8>),
     /// The process with this id has written to [`Program::report_file`].
     Report(i32, Vec<u8>),
+    /// The process with this id has written error output elsewhere; see [`Program::copies_errors`].
+    RedirectedErrors(i32, Vec<u8>),
+    /// The command with this number has used a server for the first time.
+    CommandServed(u64),
     /// The program is about to rename or delete a file.
     ReplacingFile,
     /// A sync has given an error, because the host's syncs fail.
@@ -527,6 +532,16 @@ impl Engine {
         }
     }
 
+    fn emit_outputs(&mut self, host: u32, outputs: Vec<Output>) {
+        for output in outputs {
+            let event = match output.command {
+                Some(number) => Event::CommandOutput(number, output.stream, output.bytes),
+                None => Event::Output(output.stream, output.bytes),
+            };
+            self.emit(Time::from_nanos(output.at_ns), host, event);
+        }
+    }
+
     fn absorb(&mut self, host: u32, step: Step) {
         if let Some(log) = &mut self.call_log
             && let Err(error) = log.append_step(host, &step, self.digests[self.running[&host].number])
@@ -551,12 +566,12 @@ impl Engine {
             }
         }
         let status = step.first_exit.filter(|_| !std::mem::replace(&mut process.has_exited, true));
-        for output in step.output {
-            let event = match output.command {
-                Some(number) => Event::CommandOutput(number, output.stream, output.bytes),
-                None => Event::Output(output.stream, output.bytes),
-            };
-            self.emit(Time::from_nanos(output.at_ns), host, event);
+        self.emit_outputs(host, step.output);
+        for (process, bytes) in step.redirected_errors {
+            self.emit(end, host, Event::RedirectedErrors(process, bytes));
+        }
+        for number in step.served_commands {
+            self.emit(end, host, Event::CommandServed(number));
         }
         for (number, status) in step.command_exits {
             self.end_command(end, number, status);

@@ -163,8 +163,10 @@ impl Journal {
             events
         });
         for (_, _, event) in &events {
-            if let Event::Output(_, bytes) | Event::CommandOutput(_, _, bytes) | Event::Report(_, bytes) =
-                event
+            if let Event::Output(_, bytes)
+            | Event::CommandOutput(_, _, bytes)
+            | Event::Report(_, bytes)
+            | Event::RedirectedErrors(_, bytes) = event
             {
                 self.count_output(bytes.len());
             }

@@ -4,7 +4,8 @@
 //! [`timeouts`] has its timers and [`urgent`] its urgent data. [`udp`] carries datagrams, and [`dns`] answers
 //! those that ask for a name. [`subnets`] keeps the hosts of different networks apart, and [`neighbours`]
 //! handles vacant addresses. [`parking`] delays packets until further notice, and [`misses`] lists the
-//! attempts that have failed. [`sidecars`] share the addresses and ports of another host.
+//! attempts that have failed. [`sidecars`] share the addresses and ports of another host, and [`taps`] keep
+//! what a host has been sent.
 //!
 //! An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the call that
 //! sends it. Any other waits for the end of the step, and then takes its link.
@@ -25,6 +26,7 @@ mod retraction;
 mod sidecars;
 mod socket;
 mod subnets;
+mod taps;
 mod tcp;
 #[cfg(test)]
 mod tests;
@@ -49,6 +51,7 @@ pub use self::misses::Miss;
 use self::packets::Datagram;
 use self::socket::{Owner, Socket};
 pub use self::subnets::Attachment;
+use self::taps::Tap;
 use self::timeouts::Alarm;
 use crate::links::{Allowance, DatagramHits, Faults, Link};
 use crate::numbers::hash;
@@ -136,6 +139,7 @@ struct Host {
     misses: Vec<Miss>,
     /// The addresses at which nothing listened when its programs last dialled them.
     refused: SortedSet<SocketAddr>,
+    tap: Option<Tap>,
 }
 
 #[derive(Clone)]
@@ -221,6 +225,7 @@ impl Network {
             lost_replies: 0,
             misses: Vec::new(),
             refused: SortedSet::new(),
+            tap: None,
         });
     }
 

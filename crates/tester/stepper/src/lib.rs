@@ -160,6 +160,8 @@ pub struct Program {
     pub machine_sockets: Vec<PathBuf>,
     /// The nominal path of one of the host's files. What the program writes to it goes to [`Step::reports`].
     pub report_file: Option<PathBuf>,
+    /// Whether [`Step::redirected_errors`] is filled. The run is the same.
+    pub copies_errors: bool,
     /// Whether frequent calls are answered inside the program. This affects only the speed.
     pub patches_calls: bool,
     /// Whether [`Step::calls`] and [`Stepper::failed_calls`] are filled. The run is slower, but the same.
@@ -196,6 +198,7 @@ impl Program {
             limits: None,
             machine_sockets: Vec::new(),
             report_file: None,
+            copies_errors: false,
             patches_calls: true,
             logs_calls: false,
             reports_missing_calls: false,
@@ -391,6 +394,12 @@ pub struct Step {
     pub output: Vec<Output>,
     /// The writes to [`Program::report_file`], each with the id of its process.
     pub reports: Vec<(i32, Vec<u8>)>,
+    /// The first MiB of the error output that is not in [`Step::output`], with the ids of its processes. That
+    /// includes the writes to a file whose name ends in `.` and that id, as a sanitizer's `log_path` does.
+    pub redirected_errors: Vec<(i32, Vec<u8>)>,
+    /// Each [`Command`] that has for the first time got data from a socket of another program, or connected to
+    /// its Unix socket.
+    pub served_commands: Vec<u64>,
     /// The program's clock at the end of the step. Calls take a little virtual time, so it is usually later
     /// than the start of the step.
     pub now_ns: u64,

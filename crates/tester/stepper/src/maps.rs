@@ -14,6 +14,7 @@ use libc::c_int;
 use crate::sys::DELETED;
 
 /// A line of `/proc/<id>/maps`.
+#[derive(Clone)]
 pub(crate) struct Mapping {
     pub(crate) range: Range<u64>,
     /// The flags of `mmap`.

@@ -44,6 +44,7 @@ pub(crate) struct TestLog {
     pub(crate) hang: Option<String>,
     pub(crate) unavailable: usize,
     pub(crate) failed_tries: Vec<FailedTries>,
+    pub(crate) answers: Answers,
     /// The work of the run up to its latest crash point.
     pub(crate) work_at_point: Option<Duration>,
 }
@@ -99,6 +100,11 @@ pub(crate) struct Evidence {
     pub(crate) unavailable: usize,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) failed_tries: Vec<FailedTries>,
+    #[serde(skip)]
+    pub(crate) answers: Answers,
+    /// Says what a control run has failed to confirm.
+    #[serde(skip)]
+    pub(crate) doubt: Option<String>,
     /// Says that a suite has failed without reaching a server, if it has.
     #[serde(skip)]
     pub(crate) isolation: Option<String>,
@@ -155,12 +161,25 @@ pub(crate) struct Evidence {
 }
 
 /// The tries of a check before the one that has passed.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct FailedTries {
     pub(crate) command: String,
     pub(crate) count: usize,
     /// The status and the last output of the first.
     pub(crate) first: String,
+    /// The time until it has passed, unless all tries have only said that they were not served.
+    #[serde(skip)]
+    pub(crate) passed_after: Option<Duration>,
+}
+
+/// The digests of what the servers have sent to single starts of the test's commands.
+#[derive(Clone, Default)]
+pub(crate) struct Answers {
+    /// From before the first fault.
+    pub(crate) usual: SortedSet<u64>,
+    /// If each command has got only one answer after the faults and none is usual, these with their
+    /// descriptions.
+    pub(crate) lasting: Vec<(u64, String)>,
 }
 
 /// A reason why a history without violations proves nothing. The numbers are those of the clients' servers.
@@ -245,27 +264,26 @@ impl Evidence {
         let [sent, received] = exchanged(last, |host| host >= CHECKER || system.test_hosts.runs_in(host));
         (self.bytes_to_servers, self.bytes_from_servers) =
             (self.bytes_to_servers + sent, self.bytes_from_servers + received);
-        // Inside a running service, a command needs no network to reach that.
-        if system
-            .servers
-            .iter()
-            .any(|it| system.test_hosts.runs_in(it.id) && system.layout.starts_by_itself(it.id))
+        // A lone image outside a project is only the place in which its test runs.
+        if let [only] = &system.servers[..]
+            && only.service.is_none()
+            && system.test_hosts.runs_in(only.id)
         {
             return;
         }
+        let has_data = |is_counted: fn(u32) -> bool| {
+            exchanged(last, is_counted)[1] > 0 || seen.served_inside.iter().any(|&host| is_counted(host))
+        };
         // A check may judge the history alone, and servers may test themselves.
         let drivers = [Role::Run, Role::Once, Role::Parallel, Role::Serial, Role::Singleton, Role::Anytime];
         let (name, is_heard) = if !system.test.with(&drivers).is_empty() || system.test.drives_suite() {
-            (
-                "a command gets data from a server before the checks",
-                exchanged(last, |host| host > CHECKER)[1] > 0,
-            )
+            ("a command gets data from a server before the checks", has_data(|host| host > CHECKER))
         } else if system.has_workload() {
             return;
         } else {
             (
                 "a check gets data from a server, or a server asserts",
-                seen.has_asserting_server || received > 0,
+                seen.has_asserting_server || has_data(|host| host >= CHECKER),
             )
         };
         properties::observe(
@@ -306,6 +324,7 @@ impl Evidence {
         self.unavailable = log.unavailable;
         self.allowed_failures = log.suite.allowed_failures;
         self.failed_tries = std::mem::take(&mut log.failed_tries);
+        self.answers = std::mem::take(&mut log.answers);
         let Some(suite) = &system.test.suite else { return };
         self.suspects_addresses &= !log.suite.has_results();
         self.notes.extend(log.suite.notes.iter().cloned());
@@ -328,6 +347,9 @@ impl Evidence {
             self.excuse(report);
         }
         report.add_sanitizers(&self.sanitizers);
+        if let Some(doubt) = &self.doubt {
+            report.doubt(doubt.clone());
+        }
     }
 
     /// A violation in the history and a false assertion always count. Any other failure is inconclusive if

@@ -2,11 +2,14 @@
 //!
 //! A run gets its cluster by [`reuse`], and goes through its [`stages`]. The tasks of a [`Tester`] [`boot`]
 //! the system, choose the moments for the [`injection`] of faults, and run the test's [`commands`] and its
-//! [`suite`], within their [`timeouts`], and confirm its [`recovery`]. Only a system with clients also has a
-//! [`workload`]. The [`verdict`] is the same for all.
+//! [`suite`], within their [`timeouts`], and confirm its [`recovery`] from the servers' [`answers`]. Only a
+//! system with clients also has a [`workload`]. The [`verdict`] is the same for all, and may need
+//! [`control_runs`].
 
+mod answers;
 mod boot;
 mod commands;
+mod control_runs;
 mod injection;
 mod recovery;
 mod reuse;
@@ -28,6 +31,7 @@ use ovid_search::{Choices, Machine, Report, Source, Subject, Trial, Visit};
 use ovid_suites::Suite;
 
 pub(crate) use self::commands::COMMANDS;
+use self::control_runs::Control;
 pub(crate) use self::verdict::review;
 use crate::evidence::{Evidence, TestLog};
 use crate::file::System;
@@ -47,6 +51,7 @@ struct Tester<'a> {
     machine: Machine,
     time_limit: Duration,
     visit: Option<Arc<Visit>>,
+    control: Option<Control>,
     watchers: Rc<RefCell<Watchers>>,
     log: Rc<RefCell<TestLog>>,
     /// The system's suite, if this run has another order or choice of its tests.
@@ -69,7 +74,7 @@ impl Subject for &System {
         trial: Trial<'_>,
         goes_on: &mut dyn FnMut(Time, Duration) -> bool,
     ) -> anyhow::Result<Recording> {
-        stages::record(self, trial, goes_on)
+        control_runs::record(self, &trial, goes_on)
     }
 
     fn forget(&self) {
@@ -78,7 +83,7 @@ impl Subject for &System {
 }
 
 impl<'a> Tester<'a> {
-    fn new(context: Context<'a>, system: &'a System, trial: &Trial<'_>) -> Self {
+    fn new(context: Context<'a>, system: &'a System, trial: &Trial<'_>, control: Option<Control>) -> Self {
         let watchers = Rc::<RefCell<Watchers>>::default();
         context.cluster().watch(watchers.clone());
         let (seed, time_limit) = (trial.case.seed, Duration::from_secs(trial.case.time_limit_s));
@@ -87,7 +92,7 @@ impl<'a> Tester<'a> {
         let arranged =
             system.test.suite.as_ref().and_then(|it| it.arranged(shuffle, &trial.case.selection.tests));
         let (log, arranged) = (Rc::default(), arranged.map(Rc::new));
-        Self { context, system, seed, machine, time_limit, visit, watchers, log, arranged }
+        Self { context, system, seed, machine, time_limit, visit, control, watchers, log, arranged }
     }
 
     fn suite(&self) -> Option<&Suite> {

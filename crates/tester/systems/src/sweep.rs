@@ -192,7 +192,8 @@ impl Allowance {
 
 /// A shortened load can fail in ways that prove nothing, such as too few successes.
 fn has_failed(run: &Recording) -> bool {
-    run.validity != Validity::Valid && (run.symptom.is_some() || !run.is_complete || run.is_aborted())
+    run.validity != Validity::Valid
+        && (run.symptom.is_some() || !run.is_complete || run.is_aborted() || run.evidence.doubt.is_some())
 }
 
 /// The sweep gets as much work as the seeds. Those of a small program cost less than trying all its gaps, so

@@ -2,15 +2,13 @@
 //!
 //! A planned fault waits for the [`aim`], or for one of the [`countdowns`]. The survey of [`gaps`] lists
 //! moments for further runs. The [`trail`] gives each step a [`label`], by which the [`trigger`] of a saved
-//! fault is described and recognised. The [`replies`] show whether the system serves again. An
-//! experiment lists all [`calls`].
+//! fault is described and recognised. An experiment lists all [`calls`].
 
 pub(crate) mod aim;
 pub(crate) mod calls;
 pub(crate) mod countdowns;
 pub(crate) mod gaps;
 pub(crate) mod label;
-pub(crate) mod replies;
 pub(crate) mod trail;
 pub(crate) mod trigger;
 
@@ -21,7 +19,6 @@ use self::aim::Aim;
 use self::calls::Calls;
 use self::countdowns::Countdowns;
 use self::gaps::Survey;
-use self::replies::Replies;
 use self::trail::Trail;
 
 #[derive(Default)]
@@ -29,7 +26,6 @@ pub(crate) struct Watchers {
     /// Set during the time for faults, if the run has any.
     pub(crate) aim: Option<Aim>,
     pub(crate) countdowns: Countdowns,
-    pub(crate) replies: Replies,
     /// Set from the start of the load, if the run's gaps matter.
     pub(crate) survey: Option<Survey>,
     /// Set from the start of the load, if the run may be saved or is steered by a saved failure.
@@ -52,17 +48,13 @@ impl Watchers {
 
 impl Watcher for Watchers {
     fn needs_activity(&self) -> bool {
-        self.aim.is_some()
-            || self.calls.as_ref().is_some_and(|it| it.is_whole)
-            || !self.countdowns.is_empty()
-            || self.replies.is_listening()
+        self.aim.is_some() || self.calls.as_ref().is_some_and(|it| it.is_whole) || !self.countdowns.is_empty()
     }
 
     fn observe(&mut self, step: &Step<'_>) -> bool {
         if let Action::Activity(activity) = step.action {
             self.position = activity.began.after_step(step.at);
         }
-        self.replies.observe(step);
         if let Some(calls) = &mut self.calls {
             calls.observe(step, self.position, self.is_past_faults);
         }

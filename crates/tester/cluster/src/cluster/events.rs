@@ -58,6 +58,11 @@ impl Cluster<'_> {
                     self.take_record(host, record);
                 }
             }
+            Event::RedirectedErrors(process, bytes) => self.scan_redirected(at, host, process, &bytes),
+            Event::CommandServed(number) => {
+                let guests = self.guests(host).into_iter().filter(|guest| guest.1 == number);
+                self.seen.served_inside.extend(guests.map(|guest| guest.0));
+            }
             Event::SyncFailed => {
                 let fault = self.active_faults.iter().find(|(_, kind)| *kind == Kind::SyncError);
                 self.seen.hits.extend(fault.filter(|fault| !self.seen.hits.contains(fault)));
@@ -123,6 +128,16 @@ impl Cluster<'_> {
             records.into_iter().chain(readers.into_values().chain([stray]).filter_map(Reader::finish))
         {
             self.take_record(host, record);
+        }
+    }
+
+    fn scan_redirected(&mut self, at: Time, host: u32, id: i32, bytes: &[u8]) {
+        let node = self.nodes.get_mut(&host).expect("it has run a program");
+        let Some(process) = &mut node.process else { return };
+        let had_report = self.redirected_reports.is_failure();
+        self.redirected_reports.scan(&node.name, process.error_scanners.entry(id).or_default(), bytes);
+        if self.redirected_reports.is_failure() && !had_report {
+            self.seen.signs.failures.push(Sign::At(host, at, "the first report from"));
         }
     }
 

@@ -98,6 +98,7 @@ impl Cluster<'_> {
         program.memory_bytes_max = Some(self.blueprint.limits.bytes(Limit::Memory));
         program.machine_sockets.clone_from(&self.blueprint.machine_sockets);
         program.is_interactive = is_client;
+        program.copies_errors = true;
         program.stall_limit = STALL_LIMIT;
         program.cancel = Arc::clone(&self.cancel);
         program
@@ -121,6 +122,7 @@ impl Cluster<'_> {
             outputs: [(out?, Vec::new()), (errors?, Vec::new())],
             scanners: Default::default(),
             line: hosts::is_client(host).then(Vec::new),
+            error_scanners: SortedMap::new(),
             reports: SortedMap::new(),
         });
         for command in commands {

@@ -415,6 +415,7 @@ impl Network {
                     self.note_window(from, true);
                 }
                 self.note_delivery(from, bytes.len());
+                self.tap((sender, host), &bytes);
                 self.wake(id, READABLE | URGENT | if urgency == Urgency::LastByte { MARKED } else { 0 });
             }
             (Segment::Fin, Established | FinWait1 | FinWait2) if socket.is_full() && can_vanish => {

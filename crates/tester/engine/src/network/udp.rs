@@ -300,6 +300,7 @@ impl Network {
             return true;
         }
         if let Some(id) = self.receiver(host, Protocol::Udp, source, destination) {
+            self.tap((datagram.host, host), &datagram.bytes);
             let envelope = self.envelope(&datagram, self.sockets[&id].overflows);
             return self.queue_datagram(id, (datagram.bytes, Some(envelope)));
         }

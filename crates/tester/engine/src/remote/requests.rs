@@ -221,6 +221,8 @@ impl<'a> Master<'a> {
                 Event::Output(_, bytes) => What::Err { data: text_of(&bytes) },
                 Event::Exited(status) => What::Exited { code: ovid_stepper::exit_code(status) },
                 Event::Report(..)
+                | Event::RedirectedErrors(..)
+                | Event::CommandServed(_)
                 | Event::SyncFailed
                 | Event::CommandOutput(..)
                 | Event::CommandExited(..)

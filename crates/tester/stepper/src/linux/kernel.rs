@@ -49,6 +49,7 @@ pub(super) mod process_view;
 pub(super) mod processes;
 mod redials;
 pub(super) mod robust;
+mod served_commands;
 pub(super) mod setup;
 pub(super) mod shared_words;
 pub(super) mod sharing;
@@ -88,6 +89,7 @@ use self::observer::Observer;
 use self::open_files::Copies;
 use self::processes::Processes;
 use self::redials::Redials;
+use self::served_commands::ServedCommands;
 use self::setup::Private;
 use self::shared_words::SharedWords;
 use self::signals::Signals;
@@ -124,6 +126,7 @@ pub(crate) struct Kernel<O: ?Sized = dyn Observer> {
     pub(crate) current: usize,
     pub(crate) progress: Progress,
     pub(crate) slow_start: SlowStart,
+    pub(crate) served_commands: ServedCommands,
 
     // Processes and what they own.
     pub(crate) processes: Processes,
@@ -220,6 +223,7 @@ impl<O> Kernel<O> {
             program: Rc::new(program),
             progress: Progress::default(),
             slow_start: SlowStart::default(),
+            served_commands: ServedCommands::default(),
             redials: Redials::default(),
             bridges: Bridges::default(),
             signals: Signals::default(),
@@ -270,6 +274,7 @@ impl<O> Kernel<O> {
             frequent_sites: self.frequent_sites.clone(),
             redials: self.redials.clone(),
             slow_start: self.slow_start.clone(),
+            served_commands: self.served_commands.clone(),
             bridges: Bridges::default(),
             private: Rc::clone(&self.private),
             watchdog: Rc::clone(&self.watchdog),

@@ -23,6 +23,7 @@ use ovid_suites::{Expiry, Failure, Part, Phase};
 use serde_json::json;
 
 use super::Tester;
+use super::control_runs::Control;
 use crate::evidence::{FailedTries, exchanged};
 use crate::file::{CHECKS, Driver, Role, Test};
 
@@ -123,10 +124,8 @@ impl<'a> Tester<'a> {
             let give_up = |why| (self.now() >= end).then(|| News::Failed(format!("After the suite, {why}")));
             self.await_readiness(give_up).await?;
         }
-        let recovery_probes = self.recovery_probes();
-        if !recovery_probes.is_empty() {
-            self.watchers().replies.listen();
-        }
+        let (recovery_probes, before_checks) =
+            (self.recovery_probes(), self.bytes_received(|host| host == CHECKER));
         let probes = if test.unavailable.is_empty() { Vec::new() } else { test.with(&[Role::Run]) };
         let mut number = AFTER_HEALING;
         for (role, command) in probes.into_iter().chain(test.with(&CHECKS)) {
@@ -142,7 +141,8 @@ impl<'a> Tester<'a> {
             self.share_commands()?;
             self.run_phase(Phase::After, Turn::Check).await?;
         }
-        if !recovery_probes.is_empty() {
+        // A check that has got an answer has judged it.
+        if !recovery_probes.is_empty() && self.bytes_received(|host| host == CHECKER) == before_checks {
             self.confirm_service(&recovery_probes, number).await?;
         }
         self.cluster().tell(News::Done);
@@ -166,15 +166,21 @@ impl<'a> Tester<'a> {
         command: &'a Command,
         number: &mut u64,
     ) -> anyhow::Result<Option<Refutation>> {
+        if let Some(Control::Waiting(waits)) = &self.control
+            && let Some(&wait) = waits.get(&command.text).filter(|_| role == Role::Check)
+        {
+            self.sleep_until(self.now() + wait).await;
+        }
         let (began, limit) = (self.now(), self.system.progress_timeout);
-        let mut tries = FailedTries { command: command.text.clone(), count: 0, first: String::new() };
-        let mut first_sign = None;
+        let mut tries = FailedTries { command: command.text.clone(), ..FailedTries::default() };
+        let (mut first_sign, mut has_objected) = (None, false);
         loop {
             *number += 1;
             let turn = if role == Role::Run { Turn::Request(*number) } else { Turn::Check };
             self.install_import_watch(CHECKER)?;
             let Launched { ending, sign, .. } = self.launch(CHECKER, command, None, turn).await?;
             let Some(mut failure) = failure_of(command, &ending, None) else {
+                tries.passed_after = has_objected.then(|| self.now().since(began));
                 self.log().failed_tries.extend((tries.count > 0).then_some(tries));
                 let seen = &mut self.cluster().seen;
                 seen.signs.retry = seen.signs.retry.take().or(first_sign);
@@ -184,6 +190,7 @@ impl<'a> Tester<'a> {
             if role != Role::Check && !self.is_unavailable(role, &ending) {
                 return Ok(Some((failure, Some(sign))));
             }
+            has_objected |= !self.is_unavailable(role, &ending);
             let quotation = format!("{}{}", ending.how, ending.output);
             tries.count += 1;
             if tries.count == 1 {
@@ -212,7 +219,8 @@ impl<'a> Tester<'a> {
 
     pub(super) fn is_unavailable(&self, role: Role, ending: &Ending) -> bool {
         let code = ending.code.and_then(|code| u64::try_from(code).ok());
-        role == Role::Run && code.is_some_and(|code| self.system.test.unavailable.contains(&code))
+        matches!(role, Role::Run | Role::Check)
+            && code.is_some_and(|code| self.system.test.unavailable.contains(&code))
     }
 
     async fn drive(
@@ -289,7 +297,7 @@ impl<'a> Tester<'a> {
         } else {
             self.install_import_watch(host)?;
             let Launched { ending, is_killed, has_lost_service, sign, .. } =
-                self.launch(host, command, None, Turn::Request(number)).await?;
+                self.launch_request(host, command, number).await?;
             // No later start makes up for a `once` command.
             if is_killed && !(role == Role::Once && has_lost_service) {
                 return Ok(None);
@@ -297,7 +305,6 @@ impl<'a> Tester<'a> {
                 self.log().unavailable += 1;
                 return Ok(None);
             }
-            self.watchers().replies.note_pass();
             failure_of(command, &ending, Some(number)).map(|failure| (failure, Some(sign)))
         };
         if is_property(test, role) {

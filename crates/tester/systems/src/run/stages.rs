@@ -17,6 +17,7 @@ use ovid_search::{CHOSEN_CRASH, Case, Entry, LONGEST_HOLD, Selection, Symptom, T
 use ovid_suites::TestResult;
 
 use super::commands::{COMMANDS, Drivers};
+use super::control_runs::Control;
 use super::injection::Schedule;
 use super::{Recording, Tester, reuse, verdict, workload};
 use crate::attempt::Attempt;
@@ -67,21 +68,22 @@ enum Stage {
 
 pub(super) fn record(
     system: &System,
-    trial: Trial<'_>,
+    trial: &Trial<'_>,
+    control: Option<&Control>,
     goes_on: &mut dyn FnMut(Time, Duration) -> bool,
 ) -> anyhow::Result<Recording> {
-    let mut stages = Stages::start(system, &trial)?;
+    let mut stages = Stages::start(system, trial, control)?;
     stages.run_to_end(goes_on)?;
     if stages.tester.cluster().seen.lacks_tracking {
         drop(stages);
         system.needs_tracking.store(true, Ordering::Relaxed);
         reuse::forget();
         std::fs::remove_dir_all(trial.folder).context("cannot delete the files of an abandoned run")?;
-        return record(system, trial, goes_on);
+        return record(system, trial, control, goes_on);
     }
     let is_restored = stages.is_restored;
     stages.count_traffic();
-    let debugging = stages.end_visit(&trial)?;
+    let debugging = stages.end_visit(trial)?;
     let mut threads = stages.inspect_threads()?;
     let whole_work = stages.work();
     let work = whole_work.saturating_sub(stages.start_work);
@@ -96,7 +98,8 @@ pub(super) fn record(
     threads.test_span = evidence.failed_tests().next().and_then(TestResult::span);
     let Stages { executor, tester, tape, notes, workload, began, symptom, now, .. } = stages;
     let report = verdict::judge(system, tester.seed, workload.as_ref(), &tape, &evidence);
-    let mut recording = Recording::new(trial.case, tape, notes, evidence, trial.folder.to_owned(), &report);
+    let mut recording =
+        Recording::new(trial.case.clone(), tape, notes, evidence, trial.folder.to_owned(), &report);
     // Of many seeds, only one that fails is shown.
     if !trial.has_successors || recording.validity != Validity::Valid {
         executor.context.cluster().export_files().context("cannot save the hosts' files")?;
@@ -118,7 +121,7 @@ pub(super) fn record(
 }
 
 impl<'a> Stages<'a> {
-    fn start(system: &'a System, trial: &Trial<'_>) -> anyhow::Result<Self> {
+    fn start(system: &'a System, trial: &Trial<'_>, control: Option<&Control>) -> anyhow::Result<Self> {
         let case = &trial.case;
         let (time_limit, attempt) = (Duration::from_secs(case.time_limit_s), Attempt::of(case));
         let mut faults = match &attempt {
@@ -134,7 +137,7 @@ impl<'a> Stages<'a> {
         let cluster = reuse::cluster(system, trial, &skews).context("cannot prepare the servers' hosts")?;
         let is_restored = cluster.engine.is_repeating();
         let executor = Executor::new(cluster);
-        let tester = Tester::new(executor.context.clone(), system, trial);
+        let tester = Tester::new(executor.context.clone(), system, trial, control.cloned());
         tester.skew_clocks(&skews);
         tester.spawn(tester.clone().boot());
         let (crash_points, is_one_of_many) = (case.kept_crash_points().to_vec(), trial.has_successors);

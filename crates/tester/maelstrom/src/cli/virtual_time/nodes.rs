@@ -225,6 +225,8 @@ impl Host<'_> {
             | Event::Flood(_)
             | Event::Limit(..)
             | Event::Report(..)
+            | Event::RedirectedErrors(..)
+            | Event::CommandServed(_)
             | Event::SyncFailed
             | Event::CommandOutput(..)
             | Event::CommandExited(..)

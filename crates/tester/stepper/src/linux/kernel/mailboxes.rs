@@ -110,9 +110,19 @@ impl Kernel {
 
     fn repeat_transfer(&mut self, tracee: Tracee, entry: Entry) -> Option<()> {
         let length = entry.length as usize;
+        if entry.operation == Operation::WRITE
+            && entry.file == libc::STDERR_FILENO
+            && self.program.copies_errors
+        {
+            self.streams.copy_errors(self.ids.shown(tracee), self.bytes_of(entry)?);
+        }
         let count = match (self.descriptors.emulated(tracee, entry.file)?, entry.operation) {
             (File::Socket(it), Operation::READ) => {
-                self.net.network().receive(it.id, length, false).ok()?.0.len()
+                let (bytes, envelope) = self.net.network().receive(it.id, length, false).ok()?;
+                if !bytes.is_empty() {
+                    self.note_receipt(self.ids.shown(tracee), it, envelope.map(|it| it.source));
+                }
+                bytes.len()
             }
             (File::Socket(it), Operation::WRITE | Operation::SEND_DATAGRAM) => {
                 self.repeat_send(it.id, entry)?

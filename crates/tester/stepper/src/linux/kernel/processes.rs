@@ -67,6 +67,8 @@ pub(crate) struct Process {
     pub(crate) limits: Limits,
     /// Whether it has the additional filter for terminals.
     pub(crate) stops_at_ioctl: bool,
+    /// Whether it has the one for mapped files that may become writable.
+    pub(crate) stops_at_mprotect: bool,
     /// Whether it has asked for `io_uring`, and has not turned to an [alternative](super::missing).
     pub(crate) needs_io_uring: bool,
     /// Whether a step has already ended before its exit.
@@ -144,6 +146,7 @@ impl Processes {
             loops: self.alive[&creator].loops.clone(),
             mapping_ceiling,
             stops_at_ioctl: self.alive[&creator].stops_at_ioctl,
+            stops_at_mprotect: self.alive[&creator].stops_at_mprotect,
             is_dumpable,
             limits,
             ..Process::new(tracee, relations)
@@ -415,6 +418,7 @@ impl Process {
             is_dumpable: true,
             limits: Limits::default(),
             stops_at_ioctl: false,
+            stops_at_mprotect: false,
             needs_io_uring: false,
             has_announced_exit: false,
             hung_up_group: None,

@@ -1,6 +1,7 @@
 //! Tells which word of which file an address in shared memory is, so that futexes work between processes.
 
 use std::cell::RefCell;
+use std::ops::Range;
 
 use ovid_sorted::SortedMap;
 
@@ -26,6 +27,20 @@ impl SharedWords {
         }
         let found = known.iter().find(|it| it.range.contains(&address))?;
         Some((found.inode, found.offset + address - found.range.start))
+    }
+
+    /// The shared mappings that overlap a range of addresses, as they are now.
+    pub(crate) fn mappings_in(&mut self, process: Tracee, range: &Range<u64>) -> Vec<Mapping> {
+        let overlaps = |it: &Mapping| it.range.start < range.end && range.start < it.range.end;
+        let all = self.0.get_mut();
+        if all.get(&process).is_some_and(|known| !known.iter().any(overlaps)) {
+            return Vec::new();
+        }
+        let mut known = process.mappings();
+        known.retain(|mapping| mapping.is_shared);
+        let found = known.iter().filter(|it| overlaps(it)).cloned().collect();
+        all.insert(process, known);
+        found
     }
 
     /// Call this when a process maps shared memory, and when it dies.

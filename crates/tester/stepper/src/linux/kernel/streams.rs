@@ -25,6 +25,8 @@ pub(crate) struct Streams {
     /// What the program has written in this step.
     output: Vec<Output>,
     reports: Vec<(i32, Vec<u8>)>,
+    redirected_errors: Vec<(i32, Vec<u8>)>,
+    redirected_bytes: usize,
     written_bytes: usize,
     digest: FixedHasher,
 }
@@ -63,6 +65,8 @@ impl Streams {
             is_interactive,
             output: Vec::new(),
             reports: Vec::new(),
+            redirected_errors: Vec::new(),
+            redirected_bytes: 0,
             written_bytes: 0,
             digest: FixedHasher::default(),
         };
@@ -121,6 +125,7 @@ impl Streams {
             queued: self.queued.clone(),
             output: Vec::new(),
             reports: Vec::new(),
+            redirected_errors: Vec::new(),
             digest: self.digest.clone(),
             ..*self
         })
@@ -177,6 +182,14 @@ impl Streams {
         self.reports.push((process, bytes));
     }
 
+    /// Unlike output, these bytes never end a step, because copying them must not change the run.
+    pub(crate) fn copy_errors(&mut self, process: i32, bytes: Vec<u8>) {
+        if self.redirected_bytes < REDIRECTED_BYTES_MAX {
+            self.redirected_bytes += bytes.len();
+            self.redirected_errors.push((process, bytes));
+        }
+    }
+
     /// Adds bytes that another program can receive to the digest.
     pub(crate) fn record_sent(&mut self, at_ns: u64, bytes: &[u8]) {
         (at_ns, bytes).hash(&mut self.digest);
@@ -193,8 +206,9 @@ impl Streams {
 
     /// Returns a step with only its output, its reports and the digest.
     pub(crate) fn end_step(&mut self) -> Step {
-        self.written_bytes = 0;
+        (self.written_bytes, self.redirected_bytes) = (0, 0);
         Step {
+            redirected_errors: std::mem::take(&mut self.redirected_errors),
             output: std::mem::take(&mut self.output),
             reports: std::mem::take(&mut self.reports),
             digest: self.digest.finish(),
@@ -215,6 +229,7 @@ impl Sink {
 }
 
 const STEP_BYTES_MAX: usize = 1 << 20;
+pub(crate) const REDIRECTED_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {

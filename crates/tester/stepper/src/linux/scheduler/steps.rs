@@ -94,6 +94,7 @@ impl Stepper {
             exit: self.kernel.processes.first_status().filter(|_| self.kernel.tasks.is_empty()),
             first_exit: self.kernel.processes.first_status(),
             command_exits: self.kernel.processes.take_command_exits(),
+            served_commands: self.kernel.served_commands.take_new(),
             disk_use: activity.disk_use,
             has_failed_sync: activity.has_failed_sync,
             is_replacing_file: activity.is_replacing_file,

@@ -185,9 +185,12 @@ impl Syscall<'_> {
         self.kernel.on_descriptor_use(number, FileUse::SharedMapping)?;
         if !self.is_in_image(number)
             && let Some(inode) = self.kernel.unshare(self.call, number)?
-            && access & libc::PROT_WRITE != 0
         {
-            self.kernel.storage.files.table().note_mapping(&self.kernel.interceptor.caller, inode)?;
+            if access & libc::PROT_WRITE != 0 {
+                self.kernel.storage.files.table().note_mapping(&self.kernel.interceptor.caller, inode)?;
+            } else if self.descriptor(number)?.flags() & libc::O_ACCMODE == libc::O_RDWR {
+                self.stop_at_mprotect()?;
+            }
         }
         Ok(())
     }
@@ -260,8 +263,12 @@ impl Syscall<'_> {
         DiskUse { verb, name: name.unwrap_or_default(), bytes, file: inode.map(|it| it.0) }
     }
 
+    pub(super) fn stalls_before_change(&self) -> bool {
+        self.kernel.is_server && !self.kernel.shared.thread().has_stalled.get()
+    }
+
     pub(super) fn stall_before_change(&mut self, describe: impl FnOnce(&Self) -> DiskUse) -> Option<Action> {
-        if !self.kernel.is_server || self.kernel.shared.thread().has_stalled.get() {
+        if !self.stalls_before_change() {
             return None;
         }
         self.kernel.storage.activity.disk_use = Some(describe(self));

@@ -36,7 +36,7 @@ pub(crate) fn program(program: &Program) -> Vec<sock_filter> {
     }
     rules.extend([(SYS_fcntl, Rule::StopIfAny(1, &commands)), (SYS_prctl, Rule::StopIfAny(0, &options))]);
     rules.push((SYS_ioctl, Rule::StopIfAny(1, &requests)));
-    allowed.extend([SYS_mremap, SYS_brk]);
+    allowed.extend([SYS_mremap, SYS_brk, SYS_mprotect, SYS_pkey_mprotect]);
     let executable = if *arch::SHOWS_HARDWARE_RANDOM { PROT_EXEC } else { 0 };
     rules.push((SYS_mmap, Rule::StopWith([(2, executable), (3, MAP_SHARED)])));
     rules.extend(allowed.into_iter().map(|call| (call, Rule::Allow)));

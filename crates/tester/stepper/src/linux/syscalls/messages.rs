@@ -291,6 +291,9 @@ impl Syscall<'_> {
             socket.network().receive(socket.id, capacity, transfer.has_flag(MSG_PEEK))?
         };
         let source = envelope.map(|envelope| envelope.source);
+        if !reads_errors && !bytes.is_empty() {
+            self.kernel.note_receipt(self.kernel.task().process, socket, source);
+        }
         let discards = transfer.has_flag(MSG_TRUNC) && socket.protocol == Protocol::Tcp;
         let count = if discards { bytes.len() } else { message.scatter(transfer, done, &bytes)? };
         if let Some(header) = message.header {

@@ -92,7 +92,10 @@ impl Syscall<'_> {
                 }
                 network.bind(id, address)?;
             }
-            SocketOperation::Listen(backlog) => network.listen(id, backlog)?,
+            SocketOperation::Listen(backlog) => {
+                network.listen(id, backlog)?;
+                self.kernel.note_listener(self.kernel.task().process, &socket);
+            }
             SocketOperation::Connect => return self.dial(&socket, &given_address(self.call)?),
             SocketOperation::ShowName => store(&socket.encode(Some(socket.status().local)))?,
             SocketOperation::ShowPeer => match socket.status() {

@@ -17,6 +17,7 @@ use crate::linux::kernel::environment;
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::storage::FileUse;
 use crate::linux::kernel::streams::Outlet;
+use crate::linux::kernel::streams::REDIRECTED_BYTES_MAX;
 use crate::linux::kernel::test_starts::ANNOUNCEMENT_BYTES_MAX;
 use crate::linux::kernel::threads::{Interest, Until};
 use crate::shared::clock::TICK_NS;
@@ -100,12 +101,15 @@ impl Syscall<'_> {
             if self.stalls_before_send(transfer) {
                 return Ok(Action::Yield);
             }
+            self.copy_errors(transfer, None);
             return self.send(transfer, socket, 0);
         } else if let Some(channel) = self.channel_of(transfer.fd) {
+            self.copy_errors(transfer, None);
             return self.write_channel(transfer, channel, 0);
         } else if transfer.needs_socket {
             return self.reject_socket_call(transfer);
         } else if let Some(end) = self.terminal_of(transfer.fd) {
+            self.copy_errors(transfer, None);
             return self.write_terminal(transfer, end);
         }
         let (file, metadata) = self.file_of(transfer.fd)?;
@@ -120,11 +124,32 @@ impl Syscall<'_> {
             return Ok(self.report(transfer.gather(usize::MAX)?));
         }
         self.kernel.shared.clock.spend(TICK_NS);
-        if metadata.is_file() {
-            return self.write_file(transfer, &file, &metadata);
+        if !metadata.is_file() {
+            self.kernel.shared.charge_stop(Price::Stop);
+            self.copy_errors(transfer, None);
+            return Ok(Action::Pass);
         }
-        self.kernel.shared.charge_stop(Price::Stop);
-        Ok(Action::Pass)
+        // After its stall, the call is handled again.
+        if !self.stalls_before_change() {
+            self.copy_errors(transfer, Some(&file));
+        }
+        self.write_file(transfer, &file, &metadata)
+    }
+
+    /// Call this once for each write that reaches no output stream. `file` is set for a regular one.
+    fn copy_errors(&mut self, transfer: &Transfer<'_>, file: Option<&Descriptor>) {
+        let process = self.kernel.task().process;
+        let is_log = |file| {
+            let name =
+                self.kernel.inode_of(file).and_then(|it| self.kernel.storage.files.table().name_of(it));
+            name.is_some_and(|name| name.ends_with(format!(".{process}").as_bytes()))
+        };
+        if self.kernel.program.copies_errors
+            && (transfer.fd == libc::STDERR_FILENO || file.is_some_and(is_log))
+            && let Ok(bytes) = transfer.gather(REDIRECTED_BYTES_MAX)
+        {
+            self.kernel.streams.copy_errors(process, bytes);
+        }
     }
 
     pub(super) fn record_output(&mut self, bytes: &[u8]) {

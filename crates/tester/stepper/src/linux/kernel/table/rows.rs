@@ -213,6 +213,8 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
         map_memory(access, flags, fd)) Bookkeeping GivesAddress;
     mremap               25 216 "pzzx"   Handled(resize_memory()) Bookkeeping GivesAddress;
     brk                  12 214 "p"      Handled(resize_memory()) Bookkeeping GivesAddress;
+    mprotect             10 226 "pzx"    Handled(allow_writes(start, length)) Bookkeeping;
+    pkey_mprotect       329 288 "pzxi"   Handled(allow_writes(start, length)) Bookkeeping;
     shmget               29 194 "izx"    Handled(get_segment(key, bytes, flags));
     shmat                30 196 "ipx"    Handled(attach_segment(id, address, flags)) GivesAddress;
     shmdt                67 197 "p"      Handled(detach_segment(address));
@@ -336,7 +338,6 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
 
     // Memory belongs to the process.
     munmap               11 215 "pz"     Passed;
-    mprotect             10 226 "pzx"    Passed;
     madvise              28 233 "pzi"    Passed;
     mlock               149 228 "pz"     Passed;
     munlock             150 229 "pz"     Passed;
@@ -350,7 +351,6 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
     mbind               237 235 "pzipzx" Passed;
     set_mempolicy_home_node 450 450 "pzzx" Passed;
     pkey_free           331 290 "i"      Passed;
-    pkey_mprotect       329 288 "pzxi"   Passed;
     remap_file_pages    216 234 "pzxzx"  Passed;
     map_shadow_stack    453 453 "pzx"    Passed;
     mseal               462 462 "pzx"    Passed;

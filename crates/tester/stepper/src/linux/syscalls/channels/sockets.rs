@@ -129,7 +129,11 @@ impl Syscall<'_> {
         if result == Err(Errno::AGAIN) && !socket.mode().is_nonblocking {
             return Ok(self.wait_on_channel(socket, Side::Writing, 0));
         }
-        result.map(|()| Action::Return(0))
+        result?;
+        if let Some(listener) = &socket.table().socket(socket.id).peer_identity {
+            self.kernel.note_unix_connection(self.kernel.task().process, listener.credentials[0] as i32);
+        }
+        Ok(Action::Return(0))
     }
 
     /// With `SO_PASSCRED`, a socket gets an address when it connects or sends a datagram.

@@ -222,6 +222,7 @@ impl Cluster<'_> {
         if hit.iter().all(|it| others.iter().any(|other| disk_of(it.id) == disk_of(other.id))) {
             self.seen.hits.pop_if(|last| *last == (fault.number, fault.kind));
         }
+        self.annotate(Some(fault), &format!("spares the files that its victim shares with {names}"));
         let note = format!(
             "A power loss could not take the files that its victim shares with {names}, because `victims` or \
              `faults` keeps the fault from hitting them together."

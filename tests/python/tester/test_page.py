@@ -215,7 +215,9 @@ class FirstEvidence(WithPage):
         ping = "import socket; s = socket.socket(2, 2); s.sendto(b'x', ('n1', 8001)); s.recv(1)"
         self.put("ping.py", ping)
         check = "python3 ping.py; echo >>tries; [ $(wc -l <tries) = 3 ]"
-        self.check_first("exit status 1", self.opening(f'[test]\nunavailable = 1\ncheck = "{check}"', status=0))
+        self.check_first(
+            "exit status 1", self.opening(f'[test]\nunavailable = 1\ncheck = "{check}"', status=0)
+        )
 
     def test_an_interrupted_run_has_not_failed(self):
         mark = f"spin-{os.getpid()}"

@@ -371,7 +371,9 @@ class WithServers(WithSuite):
 
 class Checks(WithSuite):
     def test_failed_tries_are_quoted_and_a_check_can_run_once(self):
-        self.put("late", "#!/bin/sh\n[ $(date +%s) -gt $(cat began) ] || (echo $((6 * 7)) lost; sleep 1; false)")
+        self.put(
+            "late", "#!/bin/sh\n[ $(date +%s) -gt $(cat began) ] || (echo $((6 * 7)) lost; sleep 1; false)"
+        )
         self.put("system.toml", "[test]\nonce = 'date +%s >began'\ncheck = './late'")
         self.assertEqual(self.search(status=0)["seeds"][0]["failed_tries"][0]["count"], 1)
         self.assertRegex(self.text, r"failed 2 times in 2 seeds.*\n +\| 42 lost")

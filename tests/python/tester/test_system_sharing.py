@@ -55,7 +55,8 @@ class Sharing(WithProject):
 
     def test_volumes_can_be_borrowed_for_reading(self):
         services = "a: {image: app, volumes: ['data:/data']}\nb: {image: app, volumes_from: ['a:ro']}"
-        script = "agent a 'echo a >/data/file; id'; same \"$(agent b 'exec 2>&-; echo b >/data/file; cat /data/file')\" a"
+        script = "agent a 'echo a >/data/file; id'\n"
+        script += "same \"$(agent b 'exec 2>&-; echo b >/data/file; cat /data/file')\" a"
         self.project(services, script, rest="volumes: {data: }")
         self.passes()
 

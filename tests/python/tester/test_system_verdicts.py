@@ -92,8 +92,11 @@ class Recovery(WithServer):
         self.assertIn('the answer "hello"', self.ovid("--seed=1", status=2))
 
     def test_an_answer_that_also_comes_without_faults_passes(self):
-        start = "import time\nif is_new: open('began', 'w').write(str(time.time()))\nbegan = float(open('began').read())"
-        self.write(["pause"], "run = './ask'", "b'ok' if time.time() < began + 2 else b'error: sold out'", start)
+        start = "import time\nif is_new: open('began', 'w').write(str(time.time()))"
+        start += "\nbegan = float(open('began').read())"
+        self.write(
+            ["pause"], "run = './ask'", "b'ok' if time.time() < began + 2 else b'error: sold out'", start
+        )
         self.ovid("--seed=1", status=0)
 
     def test_a_command_that_waits_for_a_reply_blames_no_server(self):

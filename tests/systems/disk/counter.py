@@ -148,7 +148,9 @@ class Protected(Overwrite):
         os.ftruncate(file, 4096)
         os.fsync(file)
         self.libc.mmap.restype = ctypes.c_void_p
-        self.address = ctypes.c_void_p(self.libc.mmap(None, 4096, mmap.PROT_READ, mmap.MAP_SHARED, file, None))
+        self.address = ctypes.c_void_p(
+            self.libc.mmap(None, 4096, mmap.PROT_READ, mmap.MAP_SHARED, file, None)
+        )
         assert self.libc.mprotect(self.address, 4096, mmap.PROT_READ | mmap.PROT_WRITE) == 0
 
     def save(self, number):

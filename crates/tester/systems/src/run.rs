@@ -25,13 +25,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_cluster::Context;
 use ovid_search::{Choices, Machine, Report, Source, Subject, Trial, Visit};
 use ovid_suites::Suite;
 
 pub(crate) use self::commands::COMMANDS;
-use self::control_runs::Control;
 pub(crate) use self::verdict::review;
 use crate::evidence::{Evidence, TestLog};
 use crate::file::System;
@@ -56,6 +56,14 @@ struct Tester<'a> {
     log: Rc<RefCell<TestLog>>,
     /// The system's suite, if this run has another order or choice of its tests.
     arranged: Option<Rc<Suite>>,
+}
+
+/// How a control run differs from its original.
+#[derive(Clone)]
+enum Control {
+    WithoutFaults,
+    /// The checks with these texts wait so long before their first try.
+    Waiting(SortedMap<String, Duration>),
 }
 
 impl Subject for &System {

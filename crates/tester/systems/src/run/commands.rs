@@ -22,8 +22,7 @@ use ovid_shell::{Command, Ending, describe_exit};
 use ovid_suites::{Expiry, Failure, Part, Phase};
 use serde_json::json;
 
-use super::Tester;
-use super::control_runs::Control;
+use super::{Control, Tester};
 use crate::evidence::{FailedTries, exchanged};
 use crate::file::{CHECKS, Driver, Role, Test};
 

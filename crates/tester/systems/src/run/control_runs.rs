@@ -10,22 +10,13 @@
 use std::fs;
 use std::time::Duration;
 
-use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 use ovid_search::{Case, Exact, Numbers, Trial};
 
-use super::{Recording, stages};
+use super::{Control, Recording, stages};
 use crate::evidence::{Answers, FailedTries};
 use crate::file::System;
-
-/// How a control run differs from its original.
-#[derive(Clone)]
-pub(super) enum Control {
-    WithoutFaults,
-    /// The checks with these texts wait so long before their first try.
-    Waiting(SortedMap<String, Duration>),
-}
 
 struct Controls<'a> {
     system: &'a System,

@@ -13,10 +13,9 @@ use ovid_cluster::{FOREVER, Kind, News, POLL_INTERVAL};
 use ovid_shell::Command;
 use ovid_suites::Failure;
 
-use super::Tester;
 use super::answers::Answer;
 use super::commands::{Launched, Turn, failure_of};
-use super::control_runs::Control;
+use super::{Control, Tester};
 use crate::evidence::exchanged;
 use crate::file::Role;
 

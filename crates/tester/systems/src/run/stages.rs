@@ -17,9 +17,8 @@ use ovid_search::{CHOSEN_CRASH, Case, Entry, LONGEST_HOLD, Selection, Symptom, T
 use ovid_suites::TestResult;
 
 use super::commands::{COMMANDS, Drivers};
-use super::control_runs::Control;
 use super::injection::Schedule;
-use super::{Recording, Tester, reuse, verdict, workload};
+use super::{Control, Recording, Tester, reuse, verdict, workload};
 use crate::attempt::Attempt;
 use crate::evidence::{Evidence, Traffic};
 use crate::exact::ExactFault;

@@ -42,7 +42,8 @@ def attempt(name, action):
 def write():
     for _ in range(1800):
         link, data = rng.choice(outgoing), rng.randbytes(rng.choice((1, 9, 300, 5000)))
-        attempt("send", lambda link=link, data=data: link.send(data, socket.MSG_DONTWAIT))
+        flags = socket.MSG_DONTWAIT | (socket.MSG_OOB if sum(data) % 32 == 0 else 0)
+        attempt("send", partial(link.send, data, flags))
         if rng.random() < 0.3:
             time.sleep(rng.random() / 500)
 

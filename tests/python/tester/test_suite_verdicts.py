@@ -139,6 +139,24 @@ class Verdicts(WithSuite):
         found = verdicts(self.search("--", *UNITTEST, status=1, seeds=1))
         self.assertEqual(found, {"test_t.T.test_missing": "unknown", "test_t.T.test_wrong": "failed"})
 
+    def test_an_invented_figure_or_a_limit_of_the_host_excuses_only_a_test_that_may_depend_on_it(self):
+        tests = """    def test_counter(self):
+        self.assertNotIn("syscr: 0", open("/proc/self/io").read())
+    def test_size(self):
+        self.assertIn("VmRSS: 1 kB", open("/proc/self/status").read())
+    def test_threads(self):
+        self.assertEqual(open("/proc/self/stat").read().split()[19], "2")
+    def test_watchers(self):
+        libc = __import__("ctypes").CDLL(None, use_errno=True)
+        for _ in range(200):
+            self.assertNotEqual(libc.inotify_init(), -1, os.strerror(24))
+"""
+        self.suite(tests, WRONG)
+        found = verdicts(self.search("--", *UNITTEST, status=1, seeds=1))
+        failed = [name.removeprefix("test_t.T.test_") for name in found if found[name] != "unknown"]
+        self.assertEqual((len(found), sorted(failed)), (5, ["threads", "wrong"]))
+        self.assertIn("asks for more than 128 inotify instances", self.text)
+
     def test_a_refused_call_in_an_import_excuses_all_later_tests(self):
         self.suite(
             WRONG, MULTICAST.replace("test_multicast", "send"), "try: T().send()\nexcept OSError: pass\n"

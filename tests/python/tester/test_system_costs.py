@@ -328,7 +328,7 @@ for number in range(1500):
 open("out", "w").write(str(places))
 """,
         )
-        self.put("system.toml", '[test]\nonce = "ulimit -n 100000 && taskset -c 9 python3 -S map.py"\n')
+        self.put("system.toml", '[test]\nonce = "ulimit -n 100000 && taskset -c 3,9 python3 -S map.py"\n')
         found = set()
         for prefix in (), restricted.command("docker"):
             self.ovid("--seed", 1, status=0, prefix=prefix)

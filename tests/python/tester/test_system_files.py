@@ -136,6 +136,7 @@ assert os.read(socket.recv_fds(receiver, 1, 1)[1][0], 1) == b"1"
         self.put("project/change.py", f"import os\nos.fchmod(os.open('{path}', os.O_RDONLY), 0o600)")
         said = self.ovid("project/system.toml", status=1, PATH=f"{os.environ['PATH']}:{path.parent}")
         self.assertIn("Read-only file system", said)
+        self.assertIn(f"tries to change {path}, which Linux would allow", " ".join(said.split()))
         self.assertEqual(path.stat().st_mode & 0o777, 0o644)
 
     def test_the_project_keeps_its_links_and_the_order_of_its_times(self):

@@ -96,7 +96,7 @@ class Hosts(WithServers):
             for _ in range(2):
                 same(ask("n1", "time.strftime('%F %R')"), "2031-05-06 05:08")
                 control("wipe", "n1")
-            booted = int(open("/proc/stat").read().split()[-1])
+            booted = int(open("/proc/stat").read().split("btime")[1].split()[0])
             assert abs(booted + time.monotonic() - time.time()) < 1
         """
         self.system(script, top="date = 2031-05-06T07:08:00+02:00")

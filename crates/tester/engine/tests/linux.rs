@@ -66,8 +66,8 @@ fn with_settings(
     host.address = address;
     host.mounts = vec![Mount::new("/", "/", true), Mount::new("/node", folder.path(), true)];
     program.power_loss = PowerLoss::Ext4;
-    change(&mut program);
     (program.arguments, program.host) = (arguments(words).into_iter().map(Into::into).collect(), Some(host));
+    change(&mut program);
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     ovid_engine::pin_thread(0);
     let mut engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
@@ -183,6 +183,34 @@ fn random_calls_on_files_give_the_results_of_linux() {
 }
 
 #[test]
+fn bad_arguments_give_the_errors_of_linux() {
+    assert_agrees(&["bad_arguments.py"], 1);
+}
+
+#[test]
+fn only_a_change_that_linux_allows_fails_because_the_machine_is_read_only() {
+    let (outside, pairs) = (tempfile::tempdir().unwrap(), tiers::size("150", "3000"));
+    let words = ["read_only.py", outside.path().to_str().unwrap(), pairs, "65534"];
+    // This run leaves the files behind for the next.
+    let real = output(Command::new(&*PYTHON).args(arguments(&words)));
+    let protect = |program: &mut Program| {
+        let mounts = &mut program.host.as_mut().unwrap().mounts;
+        mounts[0].is_writable = false;
+        mounts.push(Mount::new("/dev", "/dev", true));
+    };
+    let emulated = with_settings(&words, 1, protect, |notice| panic!("the program {notice}"));
+    output(Command::new("chmod").args(["-R", "u+rwX"]).arg(outside.path()));
+    if let Some(emulated) = emulated {
+        assert_same_lines(&real, &emulated);
+    }
+}
+
+#[test]
+fn figures_move_as_on_linux() {
+    assert_agrees(&["figures.py"], 1);
+}
+
+#[test]
 fn a_command_runs_beside_a_program_without_a_root() {
     if in_engine(&["files.py", "0", "0"], 1).is_none() {
         return;
@@ -258,7 +286,8 @@ fn a_host_has_what_servers_need() {
 fn a_host_has_an_init_and_an_interface() {
     let Some(printed) = in_engine(&["host.py", "virtual"], 1) else { return };
     let results: Vec<_> = printed.lines().filter_map(|line| Some(line.split_once(": ")?.1)).collect();
-    assert_eq!(results[3..], ["(True, {'0'})", "(0, [1, 1])"]);
+    assert_eq!(results[3..5], ["(True, {'0'})", "(0, [1, 1])"]);
+    assert_eq!(results[5..], ["(128, 'EMFILE', '128')", "True", "(0, 'EAGAIN')"]);
     assert_eq!(
         results[..3],
         ["init", "([(1, 'lo'), (2, 'eth0')], [b'10.0.10.1'])", "['127.0.0.1', '10.0.10.1']"]

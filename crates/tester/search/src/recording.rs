@@ -126,8 +126,7 @@ impl<E> Recording<E> {
     /// A sentence about each of the programs' actions that the stepper could not make deterministic. Healthy
     /// programs probe for missing calls, so those are mentioned only if the run has not passed.
     pub fn notes(&self) -> impl Iterator<Item = &str> {
-        let is_relevant =
-            |notice: &Notice| self.validity != Validity::Valid || !matches!(notice, Notice::Missing(_));
+        let is_relevant = |notice: &Notice| self.validity != Validity::Valid || !notice.is_probe();
         self.notes.iter().filter(move |(notice, _)| is_relevant(notice)).map(|(_, text)| text.as_str())
     }
 

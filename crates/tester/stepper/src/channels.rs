@@ -57,7 +57,7 @@ pub(crate) struct Channels {
 
 /// The number of an open channel, of a pipe or of a parcel. It is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Id(u64);
+pub(crate) struct Id(pub(crate) u64);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Name {

@@ -42,7 +42,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tree;
-mod watches;
+pub(crate) mod watches;
 
 use std::ffi::OsStr;
 use std::io;

@@ -21,7 +21,7 @@ pub struct Incident {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IncidentKind {
-    /// A [`Notice::Refused`] or a [`Notice::Missing`].
+    /// A [`Notice::Refused`], a [`Notice::Missing`] or a [`Notice::Restricted`].
     Call(Notice),
     /// A thread has computed for milliseconds without a system call. Only the real clock shows that, so it
     /// must not decide a verdict.
@@ -29,10 +29,14 @@ pub enum IncidentKind {
     /// A folder with several entries has been listed. The text has its path and its first names, unless
     /// several have been merged.
     Listing(String),
+    /// The file at this path has been read, all of whose figures are estimated or stand still.
+    Figures(String),
+    /// An estimate of a process's resident size has been read along with other facts.
+    ResidentSize,
 }
 
 impl Incident {
-    /// Whether both are computations, or listings, or refused calls, or missing ones.
+    /// Whether both are of one kind, such as listings, refused calls or missing ones.
     pub fn is_like(&self, other: &Self) -> bool {
         match (&self.kind, &other.kind) {
             (IncidentKind::Call(one), IncidentKind::Call(other)) => discriminant(one) == discriminant(other),

@@ -496,6 +496,8 @@ pub enum Notice {
     Unpreempted(String),
     /// The call has failed as it does in many containers. Most programs then use another.
     Missing(String),
+    /// The call has failed at a bound of the host that the user's machine may lack. Many programs do not mind.
+    Restricted(String),
 }
 
 impl Notice {
@@ -507,6 +509,11 @@ impl Notice {
     /// The program has tried to reach a socket that is not among its [`Program::machine_sockets`].
     pub fn of_machine_socket(path: &std::path::Path) -> Self {
         Self::Refused(format!("{MACHINE_SOCKET} {}", path.display()))
+    }
+
+    /// Whether healthy programs cause it too, so that it matters only after a failure.
+    pub fn is_probe(&self) -> bool {
+        matches!(self, Self::Missing(_) | Self::Restricted(_))
     }
 
     /// Whether it comes from [`Notice::of_machine_socket`].
@@ -533,6 +540,7 @@ impl fmt::Display for Notice {
                 write!(f, "{what}, where threads switch only at system calls, so races can go unnoticed")
             }
             Self::Missing(what) => write!(f, "{what}, which fails in virtual time as in many containers"),
+            Self::Restricted(what) => write!(f, "{what}"),
             Self::Slowed(what) => write!(f, "{what}, which virtual time slows down"),
             Self::Ignored(what) => write!(f, "{what}, which has no effect in virtual time"),
         }

@@ -90,7 +90,7 @@ fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|&byte| byte == b'\n')
 }
 
-fn parse_range(line: &[u8]) -> Option<Range<u64>> {
+pub(crate) fn parse_range(line: &[u8]) -> Option<Range<u64>> {
     let (start, end) = str::from_utf8(line.split(|&byte| byte == b' ').next()?).ok()?.split_once('-')?;
     Some(hex(start)?..hex(end)?)
 }

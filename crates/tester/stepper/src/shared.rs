@@ -99,6 +99,8 @@ pub(crate) struct Thread {
     pub(crate) process: Cell<i32>,
     /// The process whose memory it uses, which is another one after `CLONE_VM`.
     pub(crate) memory: Cell<i32>,
+    /// How often it has slept or waited on a futex.
+    pub(crate) waits: Cell<u32>,
     /// What its call returns, unless something wakes it first.
     pub(crate) result: Cell<i64>,
     pub(crate) futex: Cell<Futex>,
@@ -116,14 +118,16 @@ pub(crate) struct Thread {
     pub(crate) state_at_counter: Cell<u64>,
     /// Its CPU time before the current turn.
     pub(crate) cpu_ns: Cell<u64>,
+    /// That of the ended threads of its process, which it keeps for them.
+    pub(crate) inherited_cpu_ns: Cell<u64>,
     /// The time that its work has taken, and that has not passed yet; see [`speed`].
     pub(crate) debt_ns: Cell<u64>,
     /// Whether its runtime may read a monotonic [`clock`] in order to print.
-    pub(crate) is_interpreted: Flag,
+    pub(crate) is_interpreted: Flag<u8>,
     /// Whether it has already stalled before its current call.
-    pub(crate) has_stalled: Flag,
+    pub(crate) has_stalled: Flag<u8>,
     /// Whether the guest has saved its context. It can resume no other.
-    pub(crate) is_in_guest: Flag,
+    pub(crate) is_in_guest: Flag<u8>,
 }
 
 pub(crate) mod priority {
@@ -167,11 +171,11 @@ pub(crate) struct Context {
 
 #[repr(transparent)]
 #[derive(Default)]
-pub(crate) struct Flag(Cell<u64>);
+pub(crate) struct Flag<T = u64>(Cell<T>);
 
-impl Flag {
+impl<T: Copy + PartialEq + From<bool>> Flag<T> {
     pub(crate) fn get(&self) -> bool {
-        self.0.get() != 0
+        self.0.get() != T::from(false)
     }
 
     pub(crate) fn set(&self, value: bool) {

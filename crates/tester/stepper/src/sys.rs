@@ -372,6 +372,15 @@ pub(crate) fn set_soft_limit(resource: libc::__rlimit_resource_t, value: u64) {
     unsafe { libc::setrlimit(resource, &raw const limit) };
 }
 
+/// A final symbolic link is not followed.
+pub(crate) fn has_extended_attribute(file: &Path, name: &[u8]) -> bool {
+    let [Ok(file), Ok(name)] = [file.as_os_str().as_encoded_bytes(), name].map(std::ffi::CString::new) else {
+        return false;
+    };
+    // SAFETY: both strings outlive the call, which only returns a size if the buffer has none.
+    unsafe { libc::lgetxattr(file.as_ptr(), name.as_ptr(), std::ptr::null_mut(), 0) >= 0 }
+}
+
 /// The CPUs on which the calling thread may run.
 pub(crate) fn affinity() -> [u64; 16] {
     let mut mask = [0; 16];

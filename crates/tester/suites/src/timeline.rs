@@ -29,6 +29,12 @@ pub enum DifferenceKind {
     RefusedElsewhere(String),
     /// A call has failed that most programs only probe for.
     Missing(String),
+    /// A call has failed at a read-only file, or at a limit of the host.
+    Restricted(String),
+    /// A file of invented figures has been read.
+    Figures(String),
+    /// An estimated resident size has been read, which many programs get along with other facts.
+    ResidentSize(String),
     Computation,
     /// A folder has been listed in the order that this text shows.
     Listing(String),
@@ -133,6 +139,9 @@ impl TestResult {
             DifferenceKind::Refused(text) => {
                 (is_own || is_earlier && (names_refusal || matches!(owner, Owner::Setup))).then_some(text)
             }
+            DifferenceKind::Restricted(text) => (is_earlier && self.names_any(&RESTRICTIONS)).then_some(text),
+            DifferenceKind::Figures(text) => is_own.then_some(text),
+            DifferenceKind::ResidentSize(text) => (is_own && self.names_any(&SIZES)).then_some(text),
             DifferenceKind::RefusedElsewhere(text) => is_earlier.then_some(text),
             DifferenceKind::Missing(text) => (is_earlier && names_refusal).then_some(text),
         };
@@ -159,6 +168,8 @@ fn merged<'a>(times: impl Iterator<Item = &'a RangeInclusive<Time>>) -> Vec<Rang
 const THREAD_NAME_BYTES: usize = 15;
 /// Runners also compute in order to describe a failure, so a computation matters only beside such words.
 const CLOCKS: [&str; 7] = ["time", "deadline", "elapsed", "duration", "clock", "perf_counter", "seconds"];
+const SIZES: [&str; 2] = ["rss", "resident"];
+const RESTRICTIONS: [&str; 4] = ["read-only file system", "erofs", "too many open files", "emfile"];
 /// The C library's names for the errors of a refused call. Looser words, such as "unsupported", also occur in
 /// ordinary failures.
 const REFUSALS: [&str; 6] = [

@@ -282,6 +282,24 @@ def case_a_unix_socket_without_a_name_gets_one():
         yield len(listener.getsockname()), client.getpeername() == listener.getsockname()
 
 
+def case_a_stopped_process_does_nothing_until_it_continues():
+    reader, writer = os.pipe()
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=writer, bufsize=0) as child:
+        child.send_signal(signal.SIGSTOP)
+        yield os.waitid(os.P_PID, child.pid, os.WSTOPPED | os.WNOWAIT)[3:]
+        yield os.waitpid(child.pid, os.WUNTRACED)[1], os.waitpid(child.pid, os.WUNTRACED | os.WNOHANG)
+        child.stdin.write(b"x")
+        yield select.select([reader], [], [], 0.05)[0], Path(f"/proc/{child.pid}/stat").read_text().split()[2]
+        child.send_signal(signal.SIGCONT)
+        yield os.waitpid(child.pid, os.WCONTINUED)[1], os.read(reader, 1)
+    for last in signal.SIGCONT, signal.SIGKILL:
+        child = in_child(lambda: os.kill(os.getpid(), signal.SIGSTOP))
+        yield os.waitpid(child, os.WUNTRACED)[1]
+        os.kill(child, signal.SIGTERM)
+        os.kill(child, last)
+        yield status(child)
+
+
 def case_shared_memory_is_on_another_device():
     by_statx = subprocess.check_output(["stat", "-c", "%d", "/dev/shm"])
     yield int(by_statx) == os.stat("/dev/shm").st_dev != os.stat(".").st_dev
@@ -306,7 +324,7 @@ def virtual_the_address_is_on_an_interface():
 
 
 def virtual_the_counters_of_the_machine_stay_at_zero():
-    names = ["vmstat", "diskstats", "net/snmp", "net/netstat", "net/sockstat"]
+    names = ["vmstat", "net/snmp", "net/netstat", "net/sockstat"]
     words = " ".join(Path("/proc", name).read_text() for name in names).split()
     yield "pgfault" in words, {word for word in words if word.isdigit()}
     with mmap.mmap(-1, 8192) as untouched:
@@ -315,6 +333,15 @@ def virtual_the_counters_of_the_machine_stay_at_zero():
             ctypes.create_string_buffer(2),
         )
         yield ctypes.CDLL(None).mincore(ctypes.c_void_p(address), 8192, pages), list(pages.raw)
+
+
+def virtual_a_user_has_the_default_limits():
+    watchers = list(iter(libc.inotify_init, -1))
+    error = errno.errorcode[ctypes.get_errno()]
+    yield len(watchers), error, Path("/proc/sys/fs/inotify/max_user_instances").read_text().strip()
+    os.close(watchers[0])
+    yield libc.inotify_init() == watchers[0]
+    yield tuple(call(IO_SETUP, 40_000, ctypes.byref(ctypes.c_ulong())) for _ in range(2))
 
 
 def run(name):

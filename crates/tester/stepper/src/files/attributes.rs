@@ -2,10 +2,10 @@
 
 use libc::{ENODATA, IN_ATTRIB, S_ISGID, S_ISVTX, XATTR_CREATE, XATTR_REPLACE};
 
-use super::inode::{Attributes, Caller, EXECUTE, Kind, READ, WRITE};
+use super::inode::{Attributes, Caller, EXECUTE, Kind, READ, SETS_GROUP, WRITE};
 use super::journal::{Undo, What};
 use super::{FileSystem, Ino, PAGE};
-use crate::capabilities::{CHOWN, SETFCAP, SYS_ADMIN};
+use crate::capabilities::{CHOWN, FOWNER, SETFCAP, SYS_ADMIN};
 use crate::errno::Errno;
 
 /// What `stat` tells about a file.
@@ -38,6 +38,85 @@ impl Attributes {
         let is_allowed = user.is_none_or(|user| is_owner && user == self.user)
             && group.is_none_or(|group| is_owner && (group == self.group || caller.is_in_group(group)));
         if is_allowed || caller.may(CHOWN) { Ok(()) } else { Err(Errno::PERM) }
+    }
+
+    pub(crate) fn check_access(&self, caller: &Caller, kind: Kind, wanted: u32) -> Result<(), Errno> {
+        if self.permit(caller, kind, wanted) { Ok(()) } else { Err(Errno::ACCES) }
+    }
+
+    pub(crate) fn check_new_mode(&self, caller: &Caller, kind: Kind) -> Result<(), Errno> {
+        if kind == Kind::Link {
+            return Err(Errno::OPNOTSUPP);
+        }
+        if self.is_owned_by(caller) { Ok(()) } else { Err(Errno::PERM) }
+    }
+
+    pub(crate) fn check_new_times(
+        &self,
+        caller: &Caller,
+        kind: Kind,
+        times: [NewTime; 2],
+    ) -> Result<(), Errno> {
+        match times {
+            _ if self.is_owned_by(caller) => Ok(()),
+            // Anybody who may write to a file may touch it.
+            [NewTime::Now, NewTime::Now] => self.check_access(caller, kind, WRITE),
+            _ => Err(Errno::PERM),
+        }
+    }
+
+    pub(crate) fn check_extended(
+        &self,
+        caller: &Caller,
+        kind: Kind,
+        name: &[u8],
+        wanted: u32,
+    ) -> Result<(), Errno> {
+        let refusal = if wanted == WRITE { Errno::PERM } else { Errno(ENODATA) };
+        if name.starts_with(b"user.") {
+            let is_sticky = kind == Kind::Folder && self.mode & S_ISVTX != 0;
+            if !matches!(kind, Kind::Regular | Kind::Folder)
+                || wanted == WRITE && is_sticky && !self.is_owned_by(caller)
+            {
+                return Err(refusal);
+            }
+            self.check_access(caller, kind, wanted)
+        } else if name.starts_with(b"trusted.") || name.starts_with(b"security.") {
+            let needed = if name == b"security.capability" { SETFCAP } else { SYS_ADMIN };
+            if caller.may(needed) { Ok(()) } else { Err(refusal) }
+        } else if name.starts_with(b"system.") {
+            // Access control lists, as on a file system that is mounted without them.
+            Err(Errno::OPNOTSUPP)
+        } else {
+            self.check_access(caller, kind, wanted).and(Err(Errno::OPNOTSUPP))
+        }
+    }
+
+    /// The rule of `fs.protected_hardlinks`, which the common distributions turn on.
+    pub(crate) fn may_be_linked_by(&self, caller: &Caller, kind: Kind) -> bool {
+        let is_plain =
+            kind == Kind::Regular && self.mode & libc::S_ISUID == 0 && self.mode & SETS_GROUP != SETS_GROUP;
+        self.is_owned_by(caller) || is_plain && self.permit(caller, kind, READ | WRITE)
+    }
+
+    /// Whether a folder's sticky bit keeps the caller from removing a file in it.
+    pub(crate) fn protect_entry(&self, caller: &Caller, file: &Self) -> bool {
+        self.mode & S_ISVTX != 0 && !self.is_owned_by(caller) && !file.is_owned_by(caller)
+    }
+
+    pub(super) fn is_owned_by(&self, caller: &Caller) -> bool {
+        caller.may(FOWNER) || caller.user == self.user
+    }
+}
+
+/// Checks that an extended attribute exists or is missing, as the `flags` of `setxattr` or its removal demand.
+pub(crate) fn check_presence(exists: bool, has_new_value: bool, flags: i32) -> Result<(), Errno> {
+    if exists && flags & XATTR_CREATE != 0 {
+        Err(Errno::EXIST)
+    } else if !exists && (flags & XATTR_REPLACE != 0 || !has_new_value) {
+        Err(Errno(ENODATA))
+    } else {
+        Ok(())
     }
 }
 
@@ -98,11 +177,7 @@ impl FileSystem {
     pub(crate) fn set_mode(&mut self, caller: &Caller, inode: Ino, mode: u32) -> Result<(), Errno> {
         self.check_writable(caller, inode)?;
         let file = self.inode(inode);
-        if file.kind == Kind::Link {
-            return Err(Errno::OPNOTSUPP);
-        } else if !file.is_owned_by(caller) {
-            return Err(Errno::PERM);
-        }
+        file.attributes.check_new_mode(caller, file.kind)?;
         let may_set_group = caller.may_set_group_bit(file.attributes.group);
         let mode = mode & 0o7777 & if may_set_group { !0 } else { !S_ISGID };
         // The kernel also checks the real file, which may have its old mode in an image.
@@ -150,13 +225,7 @@ impl FileSystem {
             return Ok(());
         }
         self.check_writable(caller, inode)?;
-        if !self.inode(inode).is_owned_by(caller) {
-            // Anybody who may write to a file may touch it.
-            if times != [NewTime::Now; 2] {
-                return Err(Errno::PERM);
-            }
-            self.check_access(caller, inode, WRITE)?;
-        }
+        self.inode(inode).attributes.check_new_times(caller, self.kind(inode), times)?;
         let event = match times {
             [_, NewTime::Unchanged] => libc::IN_ACCESS,
             [NewTime::Unchanged, _] => libc::IN_MODIFY,
@@ -182,7 +251,7 @@ impl FileSystem {
         inode: Ino,
         name: &[u8],
     ) -> Result<Vec<u8>, Errno> {
-        self.check_extended(caller, inode, name, READ)?;
+        self.inode(inode).attributes.check_extended(caller, self.kind(inode), name, READ)?;
         self.inode(inode).attributes.extended.get(name).cloned().ok_or(Errno(ENODATA))
     }
 
@@ -206,14 +275,9 @@ impl FileSystem {
         flags: i32,
     ) -> Result<(), Errno> {
         self.check_writable(caller, inode)?;
-        self.check_extended(caller, inode, name, WRITE)?;
+        self.inode(inode).attributes.check_extended(caller, self.kind(inode), name, WRITE)?;
         let mut all = self.inode(inode).attributes.extended.clone();
-        let existed = all.remove(name).is_some();
-        if existed && flags & XATTR_CREATE != 0 {
-            return Err(Errno::EXIST);
-        } else if !existed && (flags & XATTR_REPLACE != 0 || value.is_none()) {
-            return Err(Errno(ENODATA));
-        }
+        check_presence(all.remove(name).is_some(), value.is_some(), flags)?;
         all.extend(value.map(|value| (name.to_vec(), value)));
         // ext4 keeps all of a file's attributes in one block.
         if all.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() as u64 > PAGE {
@@ -221,28 +285,6 @@ impl FileSystem {
         }
         self.change_attributes(caller, inode, IN_ATTRIB, |attributes| attributes.extended = all);
         Ok(())
-    }
-
-    fn check_extended(&self, caller: &Caller, inode: Ino, name: &[u8], wanted: u32) -> Result<(), Errno> {
-        let refusal = if wanted == WRITE { Errno::PERM } else { Errno(ENODATA) };
-        if name.starts_with(b"user.") {
-            let file = self.inode(inode);
-            let is_sticky = file.kind == Kind::Folder && file.attributes.mode & S_ISVTX != 0;
-            if !matches!(file.kind, Kind::Regular | Kind::Folder)
-                || wanted == WRITE && is_sticky && !file.is_owned_by(caller)
-            {
-                return Err(refusal);
-            }
-            self.check_access(caller, inode, wanted)
-        } else if name.starts_with(b"trusted.") || name.starts_with(b"security.") {
-            let needed = if name == b"security.capability" { SETFCAP } else { SYS_ADMIN };
-            if caller.may(needed) { Ok(()) } else { Err(refusal) }
-        } else if name.starts_with(b"system.") {
-            // Access control lists, as on a file system that is mounted without them.
-            Err(Errno::OPNOTSUPP)
-        } else {
-            self.check_access(caller, inode, wanted).and(Err(Errno::OPNOTSUPP))
-        }
     }
 
     /// `event` is what watchers get, or 0.

@@ -11,7 +11,7 @@ use super::folder::Entries;
 use super::image::Node;
 use super::store::Store;
 use super::{Ino, Name, PAGE};
-use crate::capabilities::{self, DAC_OVERRIDE, DAC_READ_SEARCH, FOWNER, FSETID};
+use crate::capabilities::{self, DAC_OVERRIDE, DAC_READ_SEARCH, FSETID};
 
 #[derive(Clone)]
 pub(super) struct Inode {
@@ -197,7 +197,7 @@ impl Inode {
     }
 
     pub(super) fn is_owned_by(&self, caller: &Caller) -> bool {
-        caller.may(FOWNER) || caller.user == self.attributes.user
+        self.attributes.is_owned_by(caller)
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use libc::{EBUSY, ENOTEMPTY, IN_ATTRIB, IN_CREATE, IN_DELETE, S_ISGID, S_ISVTX};
 
 use super::folder::Order;
-use super::inode::{Attributes, Caller, EXECUTE, Inode, Kind, READ, SETS_GROUP, WRITE};
+use super::inode::{Attributes, Caller, EXECUTE, Inode, Kind, SETS_GROUP, WRITE};
 use super::journal::{Undo, What};
 use super::{FileSystem, Ino, Name};
 use crate::errno::Errno;
@@ -136,7 +136,7 @@ impl FileSystem {
         let file = self.inode(inode);
         if !self.is_one_mount(inode, folder) {
             return Err(Errno(libc::EXDEV));
-        } else if !file.is_owned_by(caller) && !self.is_safe_to_link(caller, inode) {
+        } else if !file.attributes.may_be_linked_by(caller, file.kind) {
             return Err(Errno::PERM);
         }
         self.check_access(caller, folder, WRITE | EXECUTE)?;
@@ -302,15 +302,6 @@ impl FileSystem {
         Ok((folder, name))
     }
 
-    /// The rule of `fs.protected_hardlinks`, which the common distributions turn on.
-    fn is_safe_to_link(&self, caller: &Caller, inode: Ino) -> bool {
-        let mode = self.inode(inode).attributes.mode;
-        self.kind(inode) == Kind::Regular
-            && mode & libc::S_ISUID == 0
-            && mode & SETS_GROUP != SETS_GROUP
-            && self.check_access(caller, inode, READ | WRITE).is_ok()
-    }
-
     /// A new inode that belongs in a folder, but has no name yet.
     pub(super) fn create_unnamed(
         &mut self,
@@ -384,7 +375,7 @@ impl FileSystem {
     ) -> Result<(), Errno> {
         self.check_access(caller, folder, WRITE | EXECUTE)?;
         let (folder, file) = (self.inode(folder), self.inode(inode));
-        if folder.attributes.mode & S_ISVTX != 0 && !folder.is_owned_by(caller) && !file.is_owned_by(caller) {
+        if folder.attributes.protect_entry(caller, &file.attributes) {
             return Err(Errno::PERM);
         }
         match (wants_folder, file.kind == Kind::Folder) {

@@ -30,6 +30,7 @@ pub(super) struct Watches {
 #[derive(Clone)]
 struct Instance {
     pipe: Rc<File>,
+    user: u32,
     /// The number and the mask of the watch on each file.
     watches: SortedMap<Ino, (i32, u32)>,
     watches_added: i32,
@@ -41,6 +42,10 @@ impl Watches {
     pub(super) fn forget(&mut self, inode: Ino) {
         self.instances.remove(&inode);
         self.open.retain(|&(other, _)| other != inode);
+    }
+
+    fn of_user(&self, user: u32) -> impl Iterator<Item = &Instance> {
+        self.instances.values().filter(move |it| it.user == user)
     }
 
     fn send(&mut self, target: Ino, mask: u32, cookie: u32, name: &[u8]) {
@@ -88,13 +93,26 @@ impl Instance {
 impl FileSystem {
     /// Returns the real pipe that the program must open for reading.
     pub(crate) fn create_watcher(&mut self, caller: &Caller) -> Result<PathBuf, Errno> {
+        let is_full = |watches: &Watches| watches.of_user(caller.user).count() >= INSTANCES_MAX;
+        if is_full(&self.watches) {
+            // An instance that has been closed stays until its pipe is freed.
+            self.free_orphans();
+        }
+        if is_full(&self.watches) {
+            return Err(Errno(libc::EMFILE));
+        }
         let inode = self.insert(Inode::new(Kind::Pipe, Attributes::new(0o600, caller)));
         self.orphans.insert(inode, 1);
         let path = self.own_path(inode)?;
         let pipe = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(&path);
         let pipe = Rc::new(self.or_trouble(pipe)?);
-        let instance =
-            Instance { pipe, watches: SortedMap::new(), watches_added: 0, events: VecDeque::new() };
+        let instance = Instance {
+            pipe,
+            user: caller.user,
+            watches: SortedMap::new(),
+            watches_added: 0,
+            events: VecDeque::new(),
+        };
         self.watches.instances.insert(inode, instance);
         Ok(path)
     }
@@ -123,6 +141,10 @@ impl FileSystem {
         !self.watches.instances.is_empty()
     }
 
+    pub(crate) fn is_watcher(&self, inode: Ino) -> bool {
+        self.watches.instances.contains_key(&inode)
+    }
+
     /// The size of the events that wait, if the inode is an instance.
     pub(crate) fn unread_event_bytes(&self, watcher: Ino) -> Option<usize> {
         Some(self.watches.instances.get(&watcher)?.events.iter().map(Vec::len).sum())
@@ -130,11 +152,14 @@ impl FileSystem {
 
     /// `target` may be the number of a file outside the table, which never has events.
     pub(crate) fn add_watch(&mut self, watcher: Ino, target: Ino, mask: u32) -> Result<i32, Errno> {
-        let instance = self.watches.instances.get_mut(&watcher).ok_or(Errno::INVAL)?;
+        let user = self.watches.instances.get(&watcher).ok_or(Errno::INVAL)?.user;
+        let is_full = self.watches.of_user(user).map(|it| it.watches.len()).sum::<usize>() >= WATCHES_MAX;
+        let instance = self.watches.instances.get_mut(&watcher).expect("it has just been found");
         let watch = match instance.watches.get(&target) {
             Some(_) if mask & IN_MASK_CREATE != 0 => return Err(Errno::EXIST),
             Some(&(number, old)) if mask & IN_MASK_ADD != 0 => (number, old | mask),
             Some(&(number, _)) => (number, mask),
+            None if is_full => return Err(Errno::NOSPC),
             None => {
                 instance.watches_added += 1;
                 (instance.watches_added, mask)
@@ -258,4 +283,8 @@ fn encode(number: i32, mask: u32, cookie: u32, name: &[u8]) -> Vec<u8> {
 
 const HEADER_BYTES: usize = size_of::<libc::inotify_event>();
 /// The default of `fs.inotify.max_queued_events`.
-const EVENTS_MAX: usize = 16_384;
+pub(crate) const EVENTS_MAX: usize = 16_384;
+/// The default of `fs.inotify.max_user_instances`.
+pub(crate) const INSTANCES_MAX: usize = 128;
+/// `fs.inotify.max_user_watches` grows with the machine's memory, by default up to this.
+pub(crate) const WATCHES_MAX: usize = 1 << 20;

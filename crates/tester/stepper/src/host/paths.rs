@@ -57,8 +57,16 @@ impl Argument {
     /// The folder that the path is relative to, the path, and what to do with a final symbolic link.
     fn read(self, call: &Call) -> Result<(c_int, Vec<u8>, Last), Errno> {
         let (Self(index, has_folder, access, follow), values) = (self, call.arguments());
-        let name = if values[index] == 0 { Vec::new() } else { call.tracee.read_string(values[index])? };
         let has = |index: usize, flag: c_int| values[index] as c_int & flag != 0;
+        let may_be_null = match (access, follow) {
+            (Read, Unless(flags, AT_SYMLINK_NOFOLLOW)) => has(flags, AT_EMPTY_PATH),
+            _ => SETS_TIMES_AT.contains(&call.number()) && call.fd() != AT_FDCWD,
+        };
+        let name = if values[index] == 0 && may_be_null {
+            Vec::new()
+        } else {
+            call.tracee.read_string(values[index])?
+        };
         let creates = matches!(access, Open) && has(index + 1, O_CREAT) && !has(index + 1, O_PATH);
         let last = match follow {
             _ if creates && (has(index + 1, O_EXCL) || name.ends_with(b"/")) => Last::Name,
@@ -181,6 +189,8 @@ impl Interceptor {
             {
                 match (&file.entry, &self.view.files) {
                     (Some(entry), Some(files)) => drop(files.table().existing(entry)?),
+                    // The stepper looks for it with the caller's rights.
+                    (None, Some(_)) if !file.is_writable && !self.view.has_root() => {}
                     _ => Procfs { call, ids }.for_supervisor(&file.real).symlink_metadata().map(drop)?,
                 }
             }
@@ -429,6 +439,10 @@ pub(crate) const FCHMODAT2: c_long = 452;
 const RENAMEAT: c_long = SYS_renameat;
 #[cfg(target_arch = "aarch64")]
 const RENAMEAT: c_long = 38;
+#[cfg(target_arch = "x86_64")]
+const SETS_TIMES_AT: [c_long; 2] = [SYS_utimensat, SYS_futimesat];
+#[cfg(target_arch = "aarch64")]
+const SETS_TIMES_AT: [c_long; 1] = [SYS_utimensat];
 #[cfg(target_arch = "x86_64")]
 const READLINK: [c_long; 2] = [SYS_readlinkat, SYS_readlink];
 #[cfg(target_arch = "aarch64")]

@@ -22,7 +22,8 @@ impl Procfs<'_> {
         }
         let mut real = PathBuf::new();
         for part in &path {
-            let is_id = real == Path::new("/proc") || real.ends_with("task");
+            // A zombie's folder is elsewhere, and has the id that the program sees.
+            let is_id = real == Path::new("/proc") || real.ends_with("task") && real.starts_with("/proc");
             let id = part.to_str().and_then(|text| text.parse().ok()).filter(|_| is_id);
             match id.map(|id| (id, self.ids.real(id))) {
                 Some((_, Some(tracee))) => real.push(tracee.0.to_string()),

@@ -30,6 +30,7 @@ pub(crate) struct View {
     by_shown: SortedMap<Vec<u8>, usize>,
     pub(super) files: Option<Files>,
     /// The texts of real files that are written only when a path leads into their mount. Copies share them.
+    /// A path that ends in a slash is an empty folder.
     pub(crate) unwritten: Rc<RefCell<Vec<(PathBuf, String)>>>,
 }
 
@@ -43,7 +44,7 @@ pub(crate) struct Resolved {
     pub(crate) mount: usize,
     pub(crate) is_writable: bool,
     /// Whether the kernel takes the same steps to the same file by the original path.
-    pub(super) is_native: bool,
+    pub(crate) is_native: bool,
     /// For how long the path is known to lead to the same unchanged file, or to none. Unless it is in the
     /// table, the kernel finds that file without the view.
     pub(crate) lifetime: Option<Lifetime>,
@@ -210,8 +211,12 @@ impl View {
     fn write_files_of(&self, mount: usize) -> std::io::Result<()> {
         let top = bytes(&self.mounts[mount].0.real);
         for (real, text) in self.unwritten.borrow_mut().extract_if(.., |it| is_within(bytes(&it.0), top)) {
-            fs::create_dir_all(real.parent().expect("it is in a folder"))?;
-            fs::write(real, text)?;
+            if bytes(&real).ends_with(b"/") {
+                fs::create_dir_all(real)?;
+            } else {
+                fs::create_dir_all(real.parent().expect("it is in a folder"))?;
+                fs::write(real, text)?;
+            }
         }
         Ok(())
     }
@@ -301,24 +306,30 @@ impl Walk<'_> {
                 {
                     return Err(errno);
                 }
-                if self.mount != before && view.mounts[self.mount].0.is_moved() {
+                // Most programs only pass through the folder of the CPUs, to a file that is a mount itself.
+                let is_mount =
+                    |next: &Vec<u8>| view.by_shown.contains_key(&[&self.shown[..], b"/", next].concat());
+                if self.mount != before
+                    && view.mounts[self.mount].0.is_moved()
+                    && !self.rest.last().is_some_and(is_mount)
+                {
                     view.write_files_of(self.mount)?;
                 }
             }
         }
         self.is_native &= self.mount == before || view.is_native(self.mount) && view.is_native(before);
-        let follows = last == Last::Follow || !self.rest.is_empty();
+        let is_only_name = last == Last::Name && self.rest.iter().all(Vec::is_empty);
+        let follows = !is_only_name && (last == Last::Follow || !self.rest.is_empty());
         let Some(files) = view.files_of(self.mount) else { return self.step_on_machine(follows) };
         if self.mount != before {
             self.find_place();
             return Ok(());
         }
-        let is_only_name = last == Last::Name && self.rest.iter().all(Vec::is_empty);
         self.place = self.step_in_table(files, component, is_only_name).map(Some);
         let Ok(Some(Entry { ending: Ending::Name(folder, _), inode: Some(inode), .. })) = self.place else {
             return Ok(());
         };
-        let target = files.table().target(inode).filter(|_| follows && !is_only_name).map(<[u8]>::to_vec);
+        let target = files.table().target(inode).filter(|_| follows).map(<[u8]>::to_vec);
         target.map_or(Ok(()), |target| self.follow(&target, Some(folder)))
     }
 
@@ -357,7 +368,11 @@ impl Walk<'_> {
         let unchanged = view.real(self.mount, &self.shown);
         let real = self.procfs.with_real_ids(unchanged.clone())?;
         let link = self.procfs.for_supervisor(&real);
-        let found = links::target(&link);
+        let found = match links::target(&link) {
+            // The call finds that out itself, and a rename reports other errors first.
+            Err(Errno(libc::ENAMETOOLONG)) if !follows => Ok(None),
+            found => found,
+        };
         self.place = found.as_ref().map(|_| None).map_err(|&errno| errno);
         self.is_native &= found.is_ok() && real == unchanged;
         let Some(target) = found.ok().flatten().filter(|_| follows) else { return Ok(()) };

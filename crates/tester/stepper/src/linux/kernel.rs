@@ -31,6 +31,7 @@ pub(super) mod ids;
 pub(super) mod injection;
 pub(super) mod interfaces;
 pub(super) mod ipc;
+mod job_control;
 pub(super) mod language;
 pub(super) mod layout;
 mod lent_files;
@@ -39,6 +40,7 @@ pub(super) mod limits;
 #[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "kernel/loops/absent.rs")]
 mod loops;
 pub(super) mod mailboxes;
+pub(super) mod memory_use;
 pub(super) mod missing;
 pub(super) mod network_stack;
 pub(super) mod observer;
@@ -58,12 +60,15 @@ pub(super) mod signals;
 pub(super) mod slow_start;
 pub(super) mod storage;
 pub(super) mod streams;
+pub(super) mod sysfs;
 pub(super) mod table;
 pub(super) mod terminals;
 pub(super) mod test_starts;
+mod threadless;
 pub(super) mod threads;
 pub(super) mod timers;
 pub(super) mod trace_error;
+pub(super) mod usage;
 mod vdso;
 pub(super) mod waits;
 pub(super) mod watchdog;
@@ -323,12 +328,11 @@ impl Kernel {
 
     pub(crate) fn notice(&mut self, notice: Notice) {
         log::debug!("stepper: the program {notice}");
-        if matches!(notice, Notice::Refused(_) | Notice::Missing(_) | Notice::Unrepeatable(_)) {
+        if matches!(notice, Notice::Refused(_) | Notice::Unrepeatable(_)) || notice.is_probe() {
             self.note_incident(IncidentKind::Call(notice.clone()));
         }
         // Probes must not crowd out the notices that matter.
-        let is_probe = |notice: &Notice| matches!(notice, Notice::Missing(_));
-        if self.notices.iter().filter(|it| is_probe(it) == is_probe(&notice)).count() < NOTICES_MAX {
+        if self.notices.iter().filter(|it| it.is_probe() == notice.is_probe()).count() < NOTICES_MAX {
             self.notices.insert(notice);
         }
     }

@@ -13,6 +13,7 @@ mod control;
 mod copying;
 mod disk;
 mod epoll;
+mod figures;
 mod files;
 pub(super) mod filter;
 mod handlers;
@@ -35,6 +36,7 @@ mod proc;
 mod processes;
 mod ptrace;
 mod quick;
+mod read_only;
 mod refused_options;
 pub(super) mod requests;
 mod segments;
@@ -97,6 +99,11 @@ pub(super) fn is_unobservable(kernel: &mut Kernel, call: &Call) -> bool {
 #[allow(dead_code, reason = "only some builds record the starts of programs")]
 pub(super) fn has_price_of_stop(kernel: &mut Kernel, call: &Call) -> bool {
     Syscall { kernel, call }.has_price_of_stop()
+}
+
+/// The address of a result that a call cannot do without. Writing words to a null pointer would succeed.
+fn required(address: u64) -> Result<u64, Errno> {
+    if address == 0 { Err(Errno::FAULT) } else { Ok(address) }
 }
 
 impl Call {

@@ -76,6 +76,7 @@ impl Shared {
                 self.end_turn(Phase::RETURNING, 0, 0);
                 Ok(None)
             }
+            number::CLOCK_GETTIME if second == 0 => self.call_clock(first as i32).and(Err(Errno::FAULT)),
             number::CLOCK_GETTIME => memory
                 .write(second, Layout::Timespec.encode(self.call_clock(first as i32)?))
                 .map(|()| Some(0)),
@@ -99,6 +100,12 @@ impl Shared {
         let id = match clock {
             THREAD_CPU_TIME => 0,
             ..0 if clock & 4 != 0 => !(clock >> 3),
+            PROCESS_CPU_TIME | -8..0 => return Ok(self.process_cpu_time(self.thread().process.get())),
+            ..0 => {
+                let process = !(clock >> 3);
+                let exists = self.threads().iter().any(|it| it.process.get() == process);
+                return exists.then(|| self.process_cpu_time(process)).ok_or(Errno::INVAL);
+            }
             _ => return self.clock.read(clock),
         };
         self.settle_cpu_time();
@@ -152,6 +159,7 @@ impl Shared {
             self.add_backlog(Price::Switch);
         }
         self.note_progress();
+        self.thread().waits.update(|waits| waits.wrapping_add(1));
         self.end_turn(phase, result, deadline_ns);
         None
     }
@@ -218,6 +226,7 @@ impl Thread {
 /// SIGKILL and SIGSTOP.
 pub(crate) const UNBLOCKABLE: u64 = 1 << 8 | 1 << 18;
 
+const PROCESS_CPU_TIME: i32 = 2;
 const THREAD_CPU_TIME: i32 = 3;
 
 // The commands and flags of `futex(2)`.

@@ -58,6 +58,13 @@ impl Shared {
         self.thread().cpu_ns.update(|cpu_ns| cpu_ns.saturating_add(turn_ns));
     }
 
+    /// That of all threads that a process has had.
+    pub(crate) fn process_cpu_time(&self, process: i32) -> u64 {
+        self.settle_cpu_time();
+        let own = self.threads().iter().filter(|thread| thread.process.get() == process);
+        own.flat_map(|it| [it.cpu_ns.get(), it.inherited_cpu_ns.get()]).fold(0, u64::saturating_add)
+    }
+
     pub(crate) fn end_turn(&self, phase: Phase, result: i64, due_ns: u64) {
         let thread = self.thread();
         thread.phase.set(phase);

@@ -115,6 +115,15 @@ impl Tester<'_> {
                 // It was in an earlier command.
                 _ if is_own && *during.end() < began => return None,
                 IncidentKind::Call(it @ Notice::Missing(_)) => DifferenceKind::Missing(text(&it)),
+                IncidentKind::Call(it @ Notice::Restricted(_)) => DifferenceKind::Restricted(text(&it)),
+                IncidentKind::Figures(path) if is_own => DifferenceKind::Figures(format!(
+                    "{} reads {path}, whose figures virtual time invents.",
+                    self.system.name(other)
+                )),
+                IncidentKind::ResidentSize if is_own => DifferenceKind::ResidentSize(format!(
+                    "{} reads a resident size, which virtual time only estimates.",
+                    self.system.name(other)
+                )),
                 IncidentKind::Call(it) if is_own => DifferenceKind::Refused(text(&it)),
                 IncidentKind::Call(it) => DifferenceKind::RefusedElsewhere(text(&it)),
                 IncidentKind::Computation if is_own => DifferenceKind::Computation,

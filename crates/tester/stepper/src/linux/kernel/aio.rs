@@ -14,6 +14,8 @@ use crate::host::tracee::Tracee;
 pub(crate) struct Aio {
     /// The finished operations, by process and context.
     pub(crate) contexts: SortedMap<(Tracee, u64), VecDeque<Event>>,
+    /// The number of events that each has been created for.
+    pub(crate) capacities: SortedMap<(Tracee, u64), u32>,
     pub(crate) running: Vec<Operation>,
 }
 
@@ -34,6 +36,9 @@ impl Aio {
         for (&(owner, id), events) in &self.contexts {
             copy.contexts.insert((copies.process(owner), id), events.clone());
         }
+        for (&(owner, id), &capacity) in &self.capacities {
+            copy.capacities.insert((copies.process(owner), id), capacity);
+        }
         for operation in &self.running {
             let (owner, id) = operation.context;
             // An operation can outlive its process.
@@ -51,6 +56,7 @@ impl Aio {
 
     pub(crate) fn forget(&mut self, process: Tracee) {
         self.contexts.retain(|context, _| context.0 != process);
+        self.capacities.retain(|context, _| context.0 != process);
     }
 }
 
@@ -73,3 +79,6 @@ impl Kernel {
         }
     }
 }
+
+/// The default of `fs.aio-max-nr`.
+pub(crate) const EVENTS_MAX: usize = 65_536;

@@ -55,6 +55,11 @@ impl Ids {
         self.caller = id;
     }
 
+    /// The highest id so far.
+    pub(crate) fn latest(&self) -> i32 {
+        self.next - 1
+    }
+
     pub(super) fn has_assigned(&self, id: i32) -> bool {
         (self.first..self.next).contains(&id)
     }

@@ -107,6 +107,14 @@ pub(crate) fn answer_request(
     }
     let name = tracee.read_string(address)?;
     let found = interfaces.iter().find(|it| it.name.as_bytes() == name).ok_or(Errno(libc::ENODEV))?;
+    if request == SIOCETHTOOL {
+        let [command] = tracee.read_words(address.wrapping_add(16))?;
+        // Like a virtual device, it only tells that its link is up.
+        return match tracee.read_u32(command)? {
+            ETHTOOL_GLINK => tracee.write(command.wrapping_add(4), &1_u32.to_ne_bytes()),
+            _ => Err(Errno::OPNOTSUPP),
+        };
+    }
     let value = match request {
         SIOCGIFFLAGS => (found.flags() as u16).to_ne_bytes().to_vec(),
         SIOCGIFADDR | SIOCGIFDSTADDR => inet(found.address),
@@ -137,6 +145,20 @@ impl Interface {
 
     pub(crate) fn is_loopback(&self) -> bool {
         self.index == 1
+    }
+
+    /// The files of its folder in /sys.
+    pub(super) fn facts(&self) -> [(&'static str, String); 7] {
+        let address: Vec<_> = self.hardware_address().iter().map(|byte| format!("{byte:02x}")).collect();
+        [
+            ("address", address.join(":")),
+            ("carrier", "1".to_owned()),
+            ("flags", format!("{:#x}", self.flags() & !(IFF_RUNNING | IFF_LOWER_UP))),
+            ("ifindex", self.index.to_string()),
+            ("mtu", self.mtu().to_string()),
+            ("operstate", "up".to_owned()),
+            ("type", self.kind().to_string()),
+        ]
     }
 
     fn flags(&self) -> c_int {
@@ -188,6 +210,9 @@ impl Interface {
         body.extend(attribute(libc::IFA_ADDRESS, &octets));
         if address.is_ipv4() {
             body.extend(attribute(libc::IFA_LOCAL, &octets));
+            if !self.is_loopback() {
+                body.extend(attribute(libc::IFA_BROADCAST, &(self.address | !self.mask()).octets()));
+            }
             body.extend(attribute(libc::IFA_LABEL, format!("{}\0", self.name).as_bytes()));
         }
         body
@@ -221,9 +246,9 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
 
 /// The last three ask for the metric, the length of the queue and the hardware's resources.
 #[rustfmt::skip]
-pub(crate) const REQUESTS: [c_int; 13] = [
+pub(crate) const REQUESTS: [c_int; 14] = [
     SIOCGIFNAME, SIOCGIFCONF, SIOCGIFFLAGS, SIOCGIFADDR, SIOCGIFDSTADDR, SIOCGIFBRDADDR, SIOCGIFNETMASK,
-    SIOCGIFMTU, SIOCGIFHWADDR, SIOCGIFINDEX, 0x891d, 0x8942, 0x8970,
+    SIOCGIFMTU, SIOCGIFHWADDR, SIOCGIFINDEX, SIOCETHTOOL, 0x891d, 0x8942, 0x8970,
 ];
 const SIOCGIFNAME: c_int = 0x8910;
 const SIOCGIFCONF: c_int = 0x8912;
@@ -235,4 +260,6 @@ const SIOCGIFNETMASK: c_int = 0x891b;
 const SIOCGIFMTU: c_int = 0x8921;
 const SIOCGIFHWADDR: c_int = 0x8927;
 const SIOCGIFINDEX: c_int = 0x8933;
+const SIOCETHTOOL: c_int = 0x8946;
+const ETHTOOL_GLINK: u32 = 0xa;
 const IFREQ_BYTES: usize = 40;

@@ -32,7 +32,10 @@ impl Kernel {
         let files = &self.shared.lent_files;
         let limit = self.process().limits.soft(libc::RLIMIT_NOFILE).min(USUAL_DESCRIPTORS);
         let awaits_close = |state: &State| matches!(state, State::Waiting(wait) if matches!(wait.until, Until::Change(_) | Until::Lock(_)));
-        files.are_usable.set(limit > 0 && self.may_lend() && !self.storage.has_closes_to_report());
+        let counts_reads = self.process().account.transfers.is_some();
+        files
+            .are_usable
+            .set(limit > 0 && !counts_reads && self.may_lend() && !self.storage.has_closes_to_report());
         files.are_watched.set(self.storage.files.table().has_watchers());
         files.is_close_awaited.set(self.tasks.values().any(|task| awaits_close(&task.state)));
         files.spare_descriptor.set(limit.saturating_sub(1));

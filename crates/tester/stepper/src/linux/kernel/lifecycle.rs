@@ -86,10 +86,15 @@ impl Kernel {
         thread.is_interpreted.set(self.shared.thread().is_interpreted.get());
         let times = [&thread.due_ns, &thread.cpu_ns, &thread.debt_ns, &thread.state_at_counter];
         let rounds = [&thread.polls, &thread.ready_polls, &thread.file_calls, &thread.file_backlog_end_ns];
-        for field in times.into_iter().chain(rounds) {
+        for field in times.into_iter().chain(rounds).chain([&thread.inherited_cpu_ns]) {
             field.set(0);
         }
+        thread.waits.set(0);
         debug!("stepper: thread started id={} process={}", task.id, task.process);
+        if task.id == task.process {
+            let process = self.processes.get_mut(task.process).expect("a thread has a process");
+            process.account.started_ns = self.shared.clock.now();
+        }
         self.signals.add_thread(slot, task.process);
         self.tasks.insert(slot, task);
         self.count_tasks();
@@ -102,6 +107,7 @@ impl Kernel {
         self.shared.slot(slot).phase.set(Phase::READY);
         self.shared.slot(slot).due_ns.set(NEVER);
         self.signals.remove_thread(slot);
+        self.bequeath_usage(slot, task.process);
         if let Some(process) = self.processes.get_mut(task.process)
             && process.loaded == Some(slot)
         {
@@ -146,6 +152,7 @@ impl Kernel {
         assert_eq!(process.tracee, tracee, "the ids agree with the processes");
         debug!("stepper: process died id={id} status={status:#x}");
         self.note_unmet_need(id, status);
+        let usage = self.usage_of(id);
         // The observers end their holds while the threads are still in the table.
         self.on_program_ends(id);
         for slot in self.slots_of(id).collect::<Vec<_>>() {
@@ -153,7 +160,8 @@ impl Kernel {
         }
         assert!(self.tasks.values().all(|task| task.tracee != tracee), "no thread outlives its process");
         self.on_program_ended(id);
-        let signals = self.processes.remove(id, status, |parent| self.signals.discards_zombies(parent));
+        let signals =
+            self.processes.remove(id, status, usage, |parent| self.signals.discards_zombies(parent));
         self.signals.remove_process(id);
         self.forget_files(tracee, ..);
         self.descriptors.close(tracee, ..);

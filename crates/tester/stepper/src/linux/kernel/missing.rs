@@ -30,6 +30,12 @@ impl Kernel {
         }
     }
 
+    pub(crate) fn note_restriction(&mut self, what: String) {
+        if self.program.reports_missing_calls {
+            self.notice(Notice::Restricted(what));
+        }
+    }
+
     pub(crate) fn note_incident(&mut self, kind: IncidentKind) {
         const { assert!(crate::BOOT_NS == clock::BOOT_NS, "a reporter's readings are turned into times") };
         if !self.program.reports_missing_calls {

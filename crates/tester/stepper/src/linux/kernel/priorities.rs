@@ -68,11 +68,9 @@ impl Priorities {
         Ok(Self { policy, resets_on_fork, real_time, ..self })
     }
 
-    /// A script for a larger machine may name only CPUs that the host lacks. It then keeps its own.
     pub(crate) fn with_cpus(self, mask: &[u8]) -> Result<Self, Errno> {
         match mask[0] & Self::DEFAULT.cpus {
-            0 if mask.iter().all(|&byte| byte == 0) => Err(Errno::INVAL),
-            0 => Ok(self),
+            0 => Err(Errno::INVAL),
             cpus => Ok(Self { cpus, ..self }),
         }
     }

@@ -1,16 +1,16 @@
 //! What the running thread can learn about the processes of its host through /proc.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::{fs, io};
 
 use super::Kernel;
 use super::credentials::Credentials;
-use super::processes::{Relations, Zombie};
+use super::processes::Zombie;
+use super::threadless::Threadless;
 use crate::host::ProcessIds;
 use crate::host::call::Call;
 use crate::host::tracee::Tracee;
-use crate::shared::clock::{BOOT_NS, SECOND_NS};
 
 /// A `&Kernel` cannot become a `&dyn ProcessIds` itself, because it is unsized.
 pub(crate) struct ProcessView<'a>(&'a Kernel);
@@ -71,33 +71,14 @@ impl Kernel {
     /// Writes a zombie's folder, and returns its real path. The real kernel has none, because every process
     /// is reaped at once.
     fn write_zombie_folder(&self, zombie: Zombie) -> io::Result<PathBuf> {
-        let Zombie { id, status, user, relations: Relations { parent, group, session, .. }, .. } = zombie;
-        let (name, zeros) = (zombie.name(), |count| " 0".repeat(count));
-        // The fields from the 7th on: the terminal, counters, the priority, one thread, and the start. The
-        // 38th is the signal to the parent, and the 52nd the status.
-        let rest = format!("0 -1{} 20 0 1 0 {}{} 17{}", zeros(9), BOOT_NS / JIFFY_NS, zeros(15), zeros(13));
-        let users = format!("\t{user}").repeat(4);
-        let files = [
-            ("stat", format!("{id} ({name}) Z {parent} {group} {session} {rest} {status}\n")),
-            ("statm", format!("0{}\n", zeros(6))),
-            ("cmdline", String::new()),
-            ("comm", format!("{name}\n")),
-            (
-                "status",
-                format!(
-                    "Name:\t{name}\nState:\tZ (zombie)\nTgid:\t{id}\nPid:\t{id}\nPPid:\t{parent}\nUid:{users}\n\
-                     Threads:\t1\n"
-                ),
-            ),
-        ];
-        let mut real = PathBuf::new();
-        for (file, text) in files {
-            real = self.private.generate(Path::new(&format!("/proc/{id}/{file}")), &text)?;
+        let folder = self.private.0.join(format!("proc/{}", zombie.id));
+        for (file, text) in Threadless::zombie(zombie).files() {
+            if file.ends_with('/') {
+                fs::create_dir_all(folder.join(file))?;
+            } else {
+                self.private.generate(Path::new(&format!("/proc/{}/{file}", zombie.id)), &text)?;
+            }
         }
-        real.pop();
-        Ok(real)
+        Ok(folder)
     }
 }
-
-/// The unit of the times in `/proc` and `times`.
-pub(crate) const JIFFY_NS: u64 = SECOND_NS / 100;

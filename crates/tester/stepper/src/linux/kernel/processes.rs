@@ -21,7 +21,9 @@ use super::ids::INIT;
 use super::language::Language;
 use super::limits::Limits;
 use super::loops::Loops;
+use super::memory_use::MemoryUse;
 use super::signals::Info;
+use super::usage::{Account, Usage};
 use crate::files::Ino;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::{CODE, entry};
@@ -60,11 +62,15 @@ pub(crate) struct Process {
     pub(crate) language: Language,
     /// In a container, the file of its program.
     pub(crate) program_file: Option<Ino>,
+    /// Whether `SIGSTOP` has stopped it, and the status of the latest such change until `wait` reports it.
+    pub(crate) is_stopped: bool,
+    unreported_status: Option<c_int>,
     /// The signal of which it has died, if the stepper has killed it for one.
     pub(super) fatal_signal: Option<c_int>,
     /// What the program believes. The kernel would hide the files of an undumpable process from the stepper.
     pub(crate) is_dumpable: bool,
     pub(crate) limits: Limits,
+    pub(crate) account: Account,
     /// Whether it has the additional filter for terminals.
     pub(crate) stops_at_ioctl: bool,
     /// Whether it has the one for mapped files that may become writable.
@@ -105,13 +111,17 @@ pub(crate) struct Relations {
     thread: i32,
 }
 
-/// A process that has died, and that its parent has not waited for.
+/// A process that has died, and that its parent has not waited for. `wait` reports a stop or a continuation
+/// in the same form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Zombie {
     pub(crate) id: i32,
     pub(crate) status: c_int,
     pub(crate) user: u32,
     pub(crate) relations: Relations,
+    pub(crate) started_ns: u64,
+    /// With that of the children that it has waited for.
+    pub(crate) usage: Usage,
     /// The first bytes of its program's name, padded with zeros.
     name: [u8; 15],
 }
@@ -159,6 +169,7 @@ impl Processes {
         &mut self,
         id: i32,
         status: c_int,
+        usage: Usage,
         discards_zombies: impl Fn(i32) -> bool,
     ) -> Vec<(i32, Info)> {
         let adopter = self.ancestors(id).find(|it| self.alive[it].adopts_orphans);
@@ -175,12 +186,7 @@ impl Processes {
             zombie.relations.parent = adopter;
             dead.push((zombie, SIGCHLD));
         }
-        let program = process.executable.file_name().unwrap_or_default().as_encoded_bytes();
-        let name = std::array::from_fn(|place| program.get(place).copied().unwrap_or(0));
-        dead.push((
-            Zombie { id, status, user: process.user, relations: process.relations, name },
-            process.exit_signal,
-        ));
+        dead.push((process.report(id, status, usage), process.exit_signal));
         let mut signals = Vec::new();
         for (zombie, signal) in dead {
             let parent = zombie.relations.parent;
@@ -210,6 +216,15 @@ impl Processes {
                 .extend(self.members(group).map(|it| (it, Info::new(libc::SIGHUP, libc::SI_KERNEL, [0; 4]))));
         }
         signals
+    }
+
+    /// `status` is what `wait` reports.
+    pub(super) fn note_stop_or_continuation(&mut self, id: i32, status: c_int) -> Zombie {
+        let process = self.alive.get_mut(&id).expect("only a living process stops");
+        process.is_stopped = status != CONTINUED;
+        process.unreported_status = Some(status);
+        self.exits += 1;
+        process.report(id, status, Usage::default())
     }
 
     pub(crate) fn duplicate(&self, copies: &SortedMap<Tracee, Tracee>) -> Self {
@@ -267,7 +282,7 @@ impl Processes {
         self.first_status
     }
 
-    /// The number of deaths. A parent that waits for a child tries again when it changes.
+    /// The number of deaths, stops and continuations. A parent that waits for a child tries again when it changes.
     pub(crate) fn exits(&self) -> u64 {
         self.exits
     }
@@ -310,13 +325,29 @@ impl Processes {
         let is_awaited = |id, it: Relations| {
             it.parent == caller && !excluded(it.thread) && self.selects(caller, target, id, it)
         };
+        let has_news = |it: &Process| {
+            it.unreported_status.is_some()
+                && options & if it.is_stopped { libc::WSTOPPED } else { libc::WCONTINUED } != 0
+        };
+        let changed = self.alive.iter().find(|&(&id, it)| has_news(it) && is_awaited(id, it.relations));
+        if let Some((&id, _)) = changed {
+            let child = self.alive.get_mut(&id).expect("it has just been found");
+            let status = child.unreported_status;
+            child.unreported_status.take_if(|_| options & libc::WNOWAIT == 0);
+            return Ok(status.map(|status| child.report(id, status, Usage::default())));
+        }
         match self
             .zombies
             .iter()
             .position(|it| options & libc::WEXITED != 0 && is_awaited(it.id, it.relations))
         {
             Some(place) if options & libc::WNOWAIT != 0 => Ok(Some(self.zombies[place])),
-            Some(place) => Ok(Some(self.zombies.remove(place))),
+            Some(place) => {
+                let zombie = self.zombies.remove(place);
+                let account = &mut self.alive.get_mut(&caller).expect("the caller is alive").account;
+                account.children = account.children.plus(zombie.usage);
+                Ok(Some(zombie))
+            }
             None if self.alive.iter().any(|(&id, it)| is_awaited(id, it.relations)) => Ok(None),
             None => Err(Errno(libc::ECHILD)),
         }
@@ -414,9 +445,12 @@ impl Process {
             patches: Vec::new(),
             loops: Loops::default(),
             is_loader_starting: false,
+            is_stopped: false,
+            unreported_status: None,
             fatal_signal: None,
             is_dumpable: true,
             limits: Limits::default(),
+            account: Account::default(),
             stops_at_ioctl: false,
             stops_at_mprotect: false,
             needs_io_uring: false,
@@ -436,6 +470,23 @@ impl Process {
         self.relations
     }
 
+    pub(crate) fn measure_memory(&self) -> MemoryUse {
+        self.account.measure_memory(self.tracee)
+    }
+
+    fn report(&self, id: i32, status: c_int, usage: Usage) -> Zombie {
+        let program = self.executable.file_name().unwrap_or_default().as_encoded_bytes();
+        Zombie {
+            id,
+            status,
+            user: self.user,
+            relations: self.relations,
+            started_ns: self.account.started_ns,
+            usage: usage.plus(self.account.children),
+            name: std::array::from_fn(|place| program.get(place).copied().unwrap_or(0)),
+        }
+    }
+
     /// Forgets what `execve` has replaced.
     pub(crate) fn executed(&mut self) {
         self.needs_io_uring = false;
@@ -444,6 +495,7 @@ impl Process {
         self.loops = Loops::default();
         self.program_address = None;
         self.is_dumpable = true;
+        self.account.forget_memory();
     }
 }
 
@@ -454,12 +506,17 @@ impl Zombie {
 
     pub(crate) fn info(self, signal: c_int) -> Info {
         let (code, status) = match libc::WTERMSIG(self.status) {
+            _ if self.status == CONTINUED => (libc::CLD_CONTINUED, libc::SIGCONT),
+            _ if libc::WIFSTOPPED(self.status) => (libc::CLD_STOPPED, libc::WSTOPSIG(self.status)),
             0 => (libc::CLD_EXITED, libc::WEXITSTATUS(self.status)),
             signal => (libc::CLD_KILLED, signal),
         };
         Info::of_process(signal, code, (self.id, self.user), status)
     }
 }
+
+/// The status of `WIFCONTINUED`.
+pub(super) const CONTINUED: c_int = 0xffff;
 
 #[cfg(test)]
 mod tests {
@@ -482,7 +539,7 @@ mod tests {
         let mut processes = family();
         assert_eq!(processes.reap(11, 12, WEXITED, |_| false), Ok(None));
         assert_eq!(processes.reap(11, 12, WEXITED, |thread| thread == 11), Err(Errno(libc::ECHILD)));
-        processes.remove(12, 0x300, |_| false);
+        processes.remove(12, 0x300, Usage::default(), |_| false);
         assert_eq!(processes.receivers(10, 12), Ok(Vec::new()));
         assert_eq!(processes.reap(10, 12, WEXITED, |_| false), Err(Errno(libc::ECHILD)));
         for options in [WEXITED | WNOWAIT, WEXITED] {
@@ -496,8 +553,8 @@ mod tests {
         let mut processes = family();
         processes.get_mut(10).unwrap().adopts_orphans = true;
         processes.get_mut(13).unwrap().orphan_signal = libc::SIGHUP;
-        processes.remove(12, 0, |_| false);
-        let signals = processes.remove(11, 0, |_| false);
+        processes.remove(12, 0, Usage::default(), |_| false);
+        let signals = processes.remove(11, 0, Usage::default(), |_| false);
         let signals: Vec<_> = signals.iter().map(|(id, info)| (*id, info.signal())).collect();
         assert_eq!(signals, [(10, SIGCHLD), (10, SIGCHLD), (13, libc::SIGHUP)]);
         assert_eq!(processes.children(10).collect::<Vec<_>>(), [13, 12, 11]);
@@ -506,8 +563,8 @@ mod tests {
     #[test]
     fn init_and_a_parent_that_ignores_sigchld_leave_no_zombies() {
         let mut processes = family();
-        processes.remove(11, 0, |_| true);
-        processes.remove(12, 0, |_| false);
+        processes.remove(11, 0, Usage::default(), |_| true);
+        processes.remove(12, 0, Usage::default(), |_| false);
         assert_eq!(processes.children(10).count(), 0);
         assert_eq!(processes.children(INIT).collect::<Vec<_>>(), [10, 13]);
     }

@@ -4,9 +4,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::cpu_info;
+use super::threadless::Threadless;
+use super::{cpu_info, interfaces, sysfs};
 use crate::files::mounts::DEVICES;
-use crate::shared::clock::{BOOT_NS, SECOND_NS};
 use crate::{CPUS, Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTORY, sys};
 
 /// A temporary folder for the files that the stepper shows to a program. Dropping it deletes the folder. In a
@@ -104,7 +104,7 @@ impl Private {
         // Of two mounts at one path the first applies, so the second only names the generated files.
         host.mounts
             .extend([Mount::new("/proc", "/proc", true), Mount::new("/proc", self.0.join("proc"), false)]);
-        for (path, text) in fixed_files(program.epoch_ns) {
+        for (path, text) in fixed_files() {
             if host.root.is_some() && path.starts_with("/etc") {
                 continue;
             }
@@ -112,11 +112,19 @@ impl Private {
             unwritten.push((copy.clone(), text));
             host.mounts.push(Mount::new(path, copy, false));
         }
+        if host.root.is_none() {
+            for (path, files) in sysfs::folders(&interfaces::of_host(Some(&host))) {
+                let copy = self.0.join(path.replace('/', "-"));
+                unwritten.extend(files.into_iter().map(|(name, text)| (copy.join(name), text)));
+                host.mounts.push(Mount::new(path, copy, false));
+            }
+        }
         if host.root.as_ref().is_some_and(|root| !root.has_init) {
             return Ok((host, unwritten));
         }
         let init = self.0.join("init");
-        unwritten.extend(INIT.map(|(name, text)| (init.join(name), text.to_owned())));
+        let files = Threadless::init().files().into_iter().filter(|it| host.root.is_none() || it.0 != "fd/");
+        unwritten.extend(files.map(|(name, text)| (init.join(name), text)));
         if host.root.is_some() {
             fs::create_dir(&init)?;
             // Programs log to the streams of a container's init, which its child has inherited.
@@ -134,19 +142,13 @@ impl Drop for Private {
 }
 
 /// Files that runtimes read and whose contents vary, each with its constant replacement.
-fn fixed_files(epoch_ns: u64) -> [(&'static str, String); 8] {
+fn fixed_files() -> [(&'static str, String); 5] {
     let for_each_cpu =
         |text: &str| (0..CPUS).map(|cpu| text.replace('#', &cpu.to_string())).collect::<String>();
-    let booted = epoch_ns.saturating_sub(BOOT_NS) / SECOND_NS;
-    let idle = "0 0 0 0 0 0 0 0 0 0\n";
     let all = format!("0-{}\n", CPUS - 1);
-    let memory = ["MemTotal", "MemFree", "MemAvailable"].map(|name| format!("{name}: 4194304 kB\n")).concat();
     [
         ("/proc/cpuinfo", for_each_cpu(&cpu_info::PARAGRAPH)),
         ("/etc/mtab", MOUNTS.to_owned()),
-        ("/proc/loadavg", "0.00 0.00 0.00 1/1 1\n".to_owned()),
-        ("/proc/stat", format!("cpu  {idle}{}btime {booted}\n", for_each_cpu(&format!("cpu# {idle}")))),
-        ("/proc/meminfo", memory + "SwapTotal: 0 kB\nSwapFree: 0 kB\n"),
         ("/sys/devices/system/cpu/online", all.clone()),
         ("/sys/devices/system/cpu/possible", all.clone()),
         ("/sys/devices/system/cpu/present", all),
@@ -154,20 +156,6 @@ fn fixed_files(epoch_ns: u64) -> [(&'static str, String); 8] {
 }
 
 const PRIVATE_PREFIX: &str = "ovid-stepper-";
-/// The files in /proc/1.
-const INIT: [(&str, &str); 4] = [
-    ("comm", "init\n"),
-    ("cmdline", "init\0"),
-    (
-        "status",
-        "Name:\tinit\nState:\tS (sleeping)\nTgid:\t1\nPid:\t1\nPPid:\t0\nUid:\t0\t0\t0\t0\nGid:\t0\t0\t0\t0\n",
-    ),
-    (
-        "stat",
-        "1 (init) S 0 1 1 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 1 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 \
-         0 0\n",
-    ),
-];
 /// The real mounts differ between machines and between terminals.
 pub(crate) const MOUNTS: &str = "\
     /dev/vda / ext4 rw,relatime 0 0\n\

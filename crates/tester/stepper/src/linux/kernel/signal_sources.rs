@@ -18,11 +18,16 @@ use crate::{Notice, Resource};
 impl Kernel {
     /// Sends a signal from 1 to 64 to a process, or to the thread in a slot.
     pub(crate) fn post(&mut self, id: i32, slot: Option<usize>, info: Info) {
+        if info.signal() == libc::SIGCONT {
+            self.continue_process(id);
+        }
         let effect = self.signals.post(id, slot, info, |slot| self.shared.slot(slot).mask.get());
         debug!("stepper: signal sent process={id} signal={} effect={effect:?}", info.signal());
         match effect {
             Effect::Kills => self.kill_process(id, SIGKILL),
-            Effect::Stops => self.notice(Notice::Refused("stops a process with a signal".to_owned())),
+            Effect::Stops => {
+                self.notice(Notice::Refused("stops a process other than by sending it SIGSTOP".to_owned()));
+            }
             Effect::Pending | Effect::Discarded => {}
         }
     }

@@ -226,6 +226,13 @@ impl Signals {
         handler.address == libc::SIG_IGN as u64 || handler.has(libc::SA_NOCLDWAIT)
     }
 
+    /// Whether a process has as many signals queued as `RLIMIT_SIGPENDING` or a queue's size allows.
+    pub(crate) fn is_full(&self, id: i32, limit: u64) -> bool {
+        let of_threads = self.threads.values().filter(|it| it.process == id).map(|it| it.queue.0.len());
+        let count = of_threads.sum::<usize>() + self.processes.get(&id).map_or(0, |it| it.queue.0.len());
+        count as u64 >= limit.min(QUEUED_MAX as u64)
+    }
+
     /// Sends a signal from 1 to 64 to a process, or to the thread in a slot. `blocked` gives a slot's mask.
     pub(crate) fn post(
         &mut self,

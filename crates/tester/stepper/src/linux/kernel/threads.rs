@@ -83,7 +83,7 @@ pub(crate) enum State {
     Parked(Parked),
     /// The thread shares its memory with this child until the child executes a program or exits.
     Vforked(i32),
-    /// Another process has stopped it with `ptrace`, in this state.
+    /// Another process has stopped it with `ptrace` or `SIGSTOP`, in this state.
     Attached(Attachment, Box<Self>),
 }
 

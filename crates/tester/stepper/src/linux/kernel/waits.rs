@@ -2,7 +2,7 @@
 
 use super::Kernel;
 use super::open_files::{self, File};
-use super::threads::{Interest, State, Task, Until, Wait};
+use super::threads::{Attachment, Interest, State, Task, Until, Wait};
 use crate::host::tracee::Tracee;
 use crate::shared::{Futex, NEVER, Phase};
 use crate::sys;
@@ -182,6 +182,15 @@ impl Kernel {
         }
     }
 
+    pub(crate) fn attach(&mut self, slot: usize, tracer: i32) {
+        let (thread, task) = (self.shared.slot(slot), self.tasks.get_mut(&slot).expect("the thread exists"));
+        assert!(!matches!(task.state, State::Attached(..)), "a thread has one tracer");
+        // Not even a signal wakes a thread in this phase.
+        let (phase, due_ns) = (thread.phase.replace(Phase::RETURNING), thread.due_ns.replace(NEVER));
+        let before = Box::new(std::mem::take(&mut task.state));
+        task.state = State::Attached(Attachment { tracer, phase, due_ns, is_reported: false }, before);
+    }
+
     /// Releases the threads of a tracer that has died.
     pub(super) fn detach_all(&mut self, tracer: i32) {
         let is_held = |state: &State| matches!(state, State::Attached(it, _) if it.tracer == tracer);
@@ -196,6 +205,9 @@ impl Kernel {
             unreachable!("the caller has checked the state");
         };
         task.state = *before;
+        if let Some(wait) = task.wait() {
+            wait.check_sockets();
+        }
         thread.phase.set(attachment.phase);
         thread.due_ns.set(attachment.due_ns);
         // It may have missed the end of its wait.

@@ -14,7 +14,7 @@ use crate::channels::Kind;
 use crate::files::contents::Change;
 use crate::files::durability::{Scope, WHOLE};
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::kernel::aio::{Event, Operation};
+use crate::linux::kernel::aio::{EVENTS_MAX, Event, Operation};
 use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::threads::Until;
 use crate::shared::clock::{Layout, TICK_NS};
@@ -44,10 +44,18 @@ impl Syscall<'_> {
         if capacity == 0 || self.call.tracee.read_words(address)? != [0] {
             return Err(Errno::INVAL);
         }
+        let taken: usize = self.kernel.aio.capacities.values().map(|&it| it as usize).sum();
+        if taken + capacity as usize > EVENTS_MAX {
+            self.kernel.note_restriction(format!(
+                "asks for more than {EVENTS_MAX} events of asynchronous I/O, which is a host's limit and Linux's default"
+            ));
+            return Err(Errno::AGAIN);
+        }
         let Some(context @ 0..) = self.map_instead(4096, libc::MAP_PRIVATE) else {
             return Ok(Action::Resume);
         };
         self.kernel.aio.contexts.insert((self.call.process, context as u64), VecDeque::new());
+        self.kernel.aio.capacities.insert((self.call.process, context as u64), capacity);
         self.call.finish(
             self.call.tracee.write_words(address, &[context as u64]).map_or(-i64::from(libc::EFAULT), |()| 0),
         );
@@ -57,6 +65,7 @@ impl Syscall<'_> {
     pub(super) fn destroy_aio_context(&mut self, context: u64) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
         self.kernel.aio.contexts.remove(&(self.call.process, context)).ok_or(Errno::INVAL)?;
+        self.kernel.aio.capacities.remove(&(self.call.process, context));
         self.kernel.progress.changes += 1;
         self.kernel.run_instead(self.call, libc::SYS_munmap, [context, 4096, 0, 0, 0, 0]);
         Ok(Action::Resume)
@@ -126,7 +135,7 @@ impl Syscall<'_> {
         let metadata = file.metadata()?;
         if operation == POLL || !metadata.is_file() && !metadata.is_dir() {
             return self.refuse("uses asynchronous I/O on something other than a file", libc::EINVAL);
-        } else if self.kernel.aio.running.len() >= RUNNING_MAX {
+        } else if self.kernel.aio.running.len() >= EVENTS_MAX {
             return Err(Errno::AGAIN);
         }
         let eventfd = (notification & 1 == 1)
@@ -216,5 +225,3 @@ const READ_VECTOR: u16 = 7;
 const WRITE_VECTOR: u16 = 8;
 const TRANSFER_NS: std::ops::Range<u64> = 20_000..200_000;
 const READ_BYTES_MAX: usize = 128 << 20;
-/// The default of `fs.aio-max-nr`.
-const RUNNING_MAX: usize = 65_536;

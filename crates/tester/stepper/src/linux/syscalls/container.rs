@@ -35,8 +35,6 @@ impl Syscall<'_> {
     ) -> Result<Option<i64>, Errno> {
         if matches!(request, Request::Use | Request::Watch(..) | Request::DiskStatus(_)) {
             return Ok(None);
-        } else if target.name.is_empty() && flags & libc::AT_EMPTY_PATH == 0 {
-            return Err(Errno::NOENT);
         }
         let path = self.path_for_stepper(target);
         if let Request::ReadLink(buffer, capacity) = *request {

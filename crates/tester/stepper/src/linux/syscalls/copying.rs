@@ -4,7 +4,7 @@
 use std::fs::Metadata;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::rc::Rc;
 
 use libc::{POLLIN, POLLOUT};
@@ -58,14 +58,7 @@ impl Syscall<'_> {
         assert!(done == 0 || method == Method::Sendfile && done < count, "only sendfile waits halfway");
         let source = self.end_of_copy(source)?;
         let sink = self.end_of_copy(sink)?;
-        let is_valid = match method {
-            Method::Sendfile => source.offset.is_some(),
-            Method::Splice => source.is_pipe() || sink.is_pipe(),
-            Method::FileRange => source.offset.is_some() && sink.offset.is_some(),
-        };
-        if !is_valid || sink.offset.is_some() && sink.file.flags() & libc::O_APPEND != 0 {
-            return Err(Errno(libc::EINVAL));
-        }
+        check_ends(method, [&source, &sink], count, flags)?;
         let may_wait =
             |end: &End| end.file.is_blocking() && !(end.is_pipe() && flags & libc::SPLICE_F_NONBLOCK != 0);
         for (end, events) in [(&source, POLLIN), (&sink, POLLOUT)] {
@@ -155,7 +148,7 @@ impl Syscall<'_> {
         let offset = match (metadata.is_file(), address) {
             (true, 0) => Some((&*file.file).stream_position()?),
             (true, _) => Some(self.call.tracee.read_words::<1>(address)?[0]),
-            (false, 0) => None,
+            (false, _) if address == 0 || metadata.is_dir() => None,
             (false, _) => return Err(Errno(libc::ESPIPE)),
         };
         Ok(End {
@@ -168,6 +161,24 @@ impl Syscall<'_> {
             offset,
         })
     }
+}
+
+fn check_ends(method: Method, [source, sink]: [&End; 2], count: usize, flags: u32) -> Result<(), Errno> {
+    let is_valid = match method {
+        Method::Sendfile => source.offset.is_some(),
+        Method::Splice => source.is_pipe() || sink.is_pipe(),
+        Method::FileRange if source.metadata.is_dir() || sink.metadata.is_dir() => return Err(Errno::ISDIR),
+        Method::FileRange if source.offset.is_none() || sink.offset.is_none() || flags != 0 => false,
+        Method::FileRange => {
+            let mode = |end: &End| end.file.flags() & libc::O_ACCMODE;
+            if mode(source) == libc::O_WRONLY || mode(sink) == libc::O_RDONLY {
+                return Err(Errno(libc::EBADF));
+            }
+            !source.overlaps(sink, count)
+        }
+    };
+    let appends = sink.offset.is_some() && sink.file.flags() & libc::O_APPEND != 0;
+    if is_valid && !appends { Ok(()) } else { Err(Errno::INVAL) }
 }
 
 impl Copying {
@@ -191,6 +202,13 @@ impl Copying {
 }
 
 impl End {
+    /// Whether a copy from this regular file to `sink` would overwrite its own source.
+    fn overlaps(&self, sink: &Self, count: usize) -> bool {
+        let identity = |end: &Self| (end.metadata.dev(), end.metadata.ino());
+        let distance = self.offset.unwrap_or(0).abs_diff(sink.offset.unwrap_or(0));
+        identity(self) == identity(sink) && distance < self.available().min(count) as u64
+    }
+
     fn is_pipe(&self) -> bool {
         self.metadata.file_type().is_fifo()
     }

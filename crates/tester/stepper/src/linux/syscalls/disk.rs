@@ -218,9 +218,30 @@ impl Syscall<'_> {
     }
 
     /// `sync_file_range` promises no durability.
-    pub(super) fn sync_range(&self) -> Action {
+    pub(super) fn sync_range(
+        &mut self,
+        fd: RawFd,
+        start: u64,
+        length: u64,
+        flags: u32,
+    ) -> Result<Action, Errno> {
+        const KNOWN: u32 = libc::SYNC_FILE_RANGE_WAIT_BEFORE
+            | libc::SYNC_FILE_RANGE_WRITE
+            | libc::SYNC_FILE_RANGE_WAIT_AFTER;
         self.kernel.shared.charge_work();
-        Action::Return(0)
+        let (file, metadata) = self.file_of(fd)?;
+        let is_valid = flags & !KNOWN == 0 && i64::try_from(start.saturating_add(length)).is_ok();
+        let is_stored = (metadata.is_file() || metadata.is_dir()) && file.flags() & libc::O_PATH == 0;
+        // The kernel knows the right error.
+        Ok(if is_valid && is_stored { Action::Return(0) } else { Action::Pass })
+    }
+
+    /// Handles `syncfs`.
+    pub(super) fn sync_file_system(&mut self, fd: RawFd) -> Result<Action, Errno> {
+        if self.file_of(fd)?.0.flags() & libc::O_PATH != 0 {
+            return Err(Errno(libc::EBADF));
+        }
+        self.sync_everything()
     }
 
     fn sync_descriptor(&mut self, fd: RawFd, is_data_only: bool) -> Result<Action, Errno> {

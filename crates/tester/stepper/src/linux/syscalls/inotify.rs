@@ -8,6 +8,7 @@ use crate::Notice;
 use crate::files::Ino;
 use crate::files::inode::{Kind, READ};
 use crate::files::names::Entry;
+use crate::files::watches::INSTANCES_MAX;
 use crate::host::tracee::Errno;
 use crate::host::view::Resolved;
 use crate::linux::kernel::open_files::File;
@@ -19,8 +20,13 @@ impl Syscall<'_> {
         if flags & !(libc::IN_CLOEXEC | libc::IN_NONBLOCK) != 0 {
             return Err(Errno::INVAL);
         }
-        let pipe = self.kernel.storage.files.table().create_watcher(&self.kernel.interceptor.caller)?;
-        self.open_instead(&pipe, flags).map(Action::Return)
+        let pipe = self.kernel.storage.files.table().create_watcher(&self.kernel.interceptor.caller);
+        if pipe == Err(Errno(libc::EMFILE)) {
+            self.kernel.note_restriction(format!(
+                "asks for more than {INSTANCES_MAX} inotify instances, which is a host's limit and Linux's default"
+            ));
+        }
+        self.open_instead(&pipe?, flags).map(Action::Return)
     }
 
     pub(super) fn watch_in_table(&self, number: i32, entry: &Entry, mask: u32) -> Result<i64, Errno> {
@@ -112,8 +118,9 @@ impl Syscall<'_> {
         self.call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
     }
 
-    fn watcher(&self, number: i32) -> Result<Ino, Errno> {
-        self.call.tracee.inode(number).ok_or(Errno(libc::EBADF))?;
-        self.kernel.inode_at(self.call.tracee, number).ok_or(Errno::INVAL)
+    pub(super) fn watcher(&self, number: i32) -> Result<Ino, Errno> {
+        let inode = self.kernel.inode_at(self.call.tracee, number);
+        let watcher = inode.filter(|&it| self.kernel.storage.files.table().is_watcher(it));
+        watcher.ok_or_else(|| super::requests::of_wrong_kind(self.call, number, Errno::INVAL))
     }
 }

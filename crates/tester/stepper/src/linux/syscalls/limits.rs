@@ -16,8 +16,19 @@ impl Syscall<'_> {
         old: u64,
     ) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let target =
-            if id == 0 { self.call.process } else { self.kernel.ids.real(id).ok_or(Errno(libc::ESRCH))? };
+        if new == 0 && old == 0 && self.call.number() != libc::SYS_prlimit64 {
+            return Err(Errno::FAULT);
+        }
+        let target = match self.kernel.ids.real(id) {
+            _ if id == 0 => self.call.process,
+            Some(target) => target,
+            // Init and zombies exist, but keep no limits.
+            None if id == 1 || self.kernel.processes.relations(id).is_ok() => {
+                let first = limits::Limits::default().get(resource)?;
+                return self.call.tracee.write_words(old, &first).map(|()| Action::Return(0));
+            }
+            None => return Err(Errno(libc::ESRCH)),
+        };
         let own = if new != 0 || target != self.call.process {
             self.kernel.task().credentials()
         } else {

@@ -1,16 +1,21 @@
-//! Random numbers, and the description of the machine: four CPUs and 4 GiB of free memory.
+//! Random numbers, and the description of the machine: four CPUs and 4 GiB of memory.
 //!
 //! Only one thread runs at a time all the same. But a runtime that saw one CPU would not even switch to
 //! another of its tasks during a short call, which hides races.
 
-use super::{Action, Syscall};
+use super::figures::{BUFFER_BYTES, MEMORY_BYTES};
+use super::{Action, Syscall, required};
+use crate::IncidentKind;
 use crate::host::tracee::Errno;
-use crate::linux::kernel::process_view::JIFFY_NS;
-use crate::shared::clock::{BOOT_NS, Layout, SECOND_NS};
+use crate::linux::kernel::usage::{JIFFY_NS, Usage};
+use crate::shared::clock::{Layout, SECOND_NS};
 
 impl Syscall<'_> {
-    pub(super) fn read_random(&mut self, buffer: u64, length: u64) -> Result<Action, Errno> {
+    pub(super) fn read_random(&mut self, buffer: u64, length: u64, flags: u32) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
+        if ![0, libc::GRND_RANDOM, libc::GRND_INSECURE].contains(&(flags & !libc::GRND_NONBLOCK)) {
+            return Err(Errno::INVAL);
+        }
         let hash_seed = self.kernel.hash_seed(self.call);
         let action = self.fill_randomly(&[(buffer, length)])?;
         hash_seed.map_or(Ok(()), |bytes| self.call.tracee.write(buffer, &bytes)).map(|()| action)
@@ -36,32 +41,45 @@ impl Syscall<'_> {
 
     pub(super) fn show_system(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let uptime_ns = BOOT_NS + self.kernel.shared.clock.now();
-        // The fields of `struct sysinfo`: uptime, 3 load averages, total and free memory, 4 more sizes, the
-        // process count, 2 high memory sizes, and the memory unit.
-        let info = [uptime_ns / SECOND_NS, 0, 0, 0, MEMORY_BYTES, MEMORY_BYTES, 0, 0, 0, 0, 1, 0, 0, 1];
-        self.call.tracee.write_words(address, &info).map(|()| Action::Return(0))
+        let (seconds, free, threads) =
+            (self.uptime_ns().div_ceil(SECOND_NS), self.memory().free_bytes, self.thread_count());
+        // The fields of `struct sysinfo`: uptime, 3 load averages, total, free and shared memory, buffers, 2
+        // sizes of the swap space, the thread count, 2 high memory sizes, and the memory unit.
+        let info = [seconds, 0, 0, 0, MEMORY_BYTES, free, 0, BUFFER_BYTES, 0, 0, threads, 0, 0, 1];
+        self.call.tracee.write_words(required(address)?, &info).map(|()| Action::Return(0))
     }
 
-    pub(super) fn show_usage(&self, address: u64) -> Result<Action, Errno> {
+    pub(super) fn show_usage(&mut self, who: i32, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
         self.kernel.shared.charge_poll();
-        let mut usage = [0; RUSAGE_WORDS];
-        usage[..2].copy_from_slice(&Layout::Timeval.encode(self.kernel.shared.clock.cpu_time()));
-        self.call.tracee.write_words(address, &usage).map(|()| Action::Return(0))
+        let usage = match who {
+            libc::RUSAGE_CHILDREN => self.kernel.process().account.children,
+            libc::RUSAGE_SELF | libc::RUSAGE_THREAD => {
+                self.kernel.process().measure_memory();
+                let whole = self.kernel.usage_of(self.kernel.task().process);
+                let thread = self.kernel.shared.thread();
+                let own = Usage { cpu_ns: thread.cpu_ns.get(), waits: thread.waits.get().into(), ..whole };
+                if who == libc::RUSAGE_SELF { whole } else { own }
+            }
+            _ => return Err(Errno::INVAL),
+        };
+        self.kernel.note_incident(IncidentKind::ResidentSize);
+        self.call.tracee.write_words(required(address)?, &usage.words()).map(|()| Action::Return(0))
     }
 
     pub(super) fn show_times(&self, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        let uptime_ns = BOOT_NS + self.kernel.shared.clock.now();
+        let uptime_ns = self.uptime_ns();
         self.kernel.shared.charge_poll();
-        let times = [self.kernel.shared.clock.cpu_time() / JIFFY_NS, 0, 0, 0];
+        let own_ns = self.kernel.shared.process_cpu_time(self.kernel.task().process);
+        let times = [own_ns / JIFFY_NS, 0, self.kernel.process().account.children.cpu_ns / JIFFY_NS, 0];
         self.call.tracee.write_words(address, &times).map(|()| Action::Return((uptime_ns / JIFFY_NS) as i64))
     }
 
     pub(super) fn show_resolution(&self, clock: i32, address: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_file_call();
-        self.kernel.shared.clock.read(clock)?;
+        // `clock_getcpuclockid` asks in this way whether a process exists.
+        if clock < 0 { self.kernel.shared.call_clock(clock) } else { self.kernel.shared.clock.read(clock) }?;
         self.call.tracee.write_words(address, &Layout::Timespec.encode(1)).map(|()| Action::Return(0))
     }
 
@@ -92,6 +110,4 @@ impl Syscall<'_> {
     }
 }
 
-pub(super) const RUSAGE_WORDS: usize = 18;
-const MEMORY_BYTES: u64 = 4 << 30;
 const RANDOM_BYTES_MAX: u64 = 32 << 20;

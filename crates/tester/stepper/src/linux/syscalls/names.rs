@@ -1,13 +1,11 @@
 //! The calls on names and attributes. The host's table answers for its own files, and the kernel for the
 //! machine's.
 
-use std::os::unix::fs::MetadataExt as _;
-
 use super::requests::{self, Request};
 use super::{Action, Call, Syscall, proc, status};
 use crate::channels::Name;
 use crate::files::Ino;
-use crate::files::attributes::DISK_DEVICE;
+use crate::files::attributes::{DISK_DEVICE, NewTime};
 use crate::files::inode::{Kind, WRITE};
 use crate::files::names::Entry;
 use crate::host::paths::{self, Target};
@@ -39,17 +37,25 @@ impl Syscall<'_> {
             let status = self.kernel.storage.files.table().status(inode)?;
             return status::write(self.call.tracee, buffer, &status, is_extended).map(|()| Action::Return(0));
         }
+        if let Request::Watch(number, _) = request {
+            self.watcher(number)?;
+        } else if matches!(request, Request::SetTimes([NewTime::Unchanged, NewTime::Unchanged])) {
+            // Linux does not even look at the path.
+            return Ok(Action::Return(0));
+        }
         let targets = self.targets()?;
-        if targets.iter().all(|target| target.file.entry.is_none()) || matches!(request, Request::Use) {
-            return self.on_machine(&request, flags, targets);
-        } else if targets
-            .iter()
-            .skip(usize::from(flags & libc::AT_EMPTY_PATH != 0))
-            .any(|it| it.name.is_empty())
-        {
+        let named = &targets[usize::from(flags & libc::AT_EMPTY_PATH != 0)..];
+        let is_refused = request.is_change() && targets.iter().any(|it| self.is_read_only(&it.file));
+        if named.iter().any(|it| it.name.is_empty()) {
             return Err(Errno::NOENT);
-        } else if requests::needs_open_file(self.call) && is_only_path(self.call) {
+        } else if !is_refused && targets.iter().all(|it| it.file.entry.is_none())
+            || matches!(request, Request::Use)
+        {
+            return self.on_machine(&request, flags, targets);
+        } else if requests::needs_open_file(self.call) && requests::is_only_path(self.call, self.call.fd()) {
             return Err(Errno(libc::EBADF));
+        } else if is_refused {
+            return Err(self.refuse_change(&request, &targets));
         }
         let (first, last) = (&targets[0].file, &targets[targets.len() - 1].file);
         let (Some(entry), Some(other), true) = (&first.entry, &last.entry, first.mount == last.mount) else {
@@ -60,7 +66,7 @@ impl Syscall<'_> {
                 self.show_status(&targets[0], entry, buffer, is_extended).map(|()| 0)
             }
             Request::Watch(number, mask) => self.watch_in_table(number, entry, mask),
-            _ => self.in_table(request, entry, other),
+            _ => self.in_table(request, entry, other, !targets[0].name.is_empty()),
         }?;
         self.kernel.replace_superseded(Some(self.call));
         Ok(Action::Return(result))
@@ -123,8 +129,14 @@ impl Syscall<'_> {
         status::write(self.call.tracee, buffer, &status, is_extended)
     }
 
-    /// `other` is the second file of a link or a rename.
-    fn in_table(&mut self, request: Request, entry: &Entry, other: &Entry) -> Result<i64, Errno> {
+    /// `other` is the second file of a link or a rename. Unless `is_named`, a descriptor stands for the first.
+    fn in_table(
+        &mut self,
+        request: Request,
+        entry: &Entry,
+        other: &Entry,
+        is_named: bool,
+    ) -> Result<i64, Errno> {
         let (mut table, caller) = (self.kernel.storage.files.table(), &self.kernel.interceptor.caller);
         let inode = table.existing(entry);
         match request {
@@ -140,7 +152,8 @@ impl Syscall<'_> {
             }
             Request::Access(wanted) => table.check_access(caller, inode?, wanted)?,
             Request::ReadLink(buffer, capacity) => {
-                return write_link(self.call, table.target(inode?).ok_or(Errno::INVAL)?, buffer, capacity);
+                let no_link = if is_named { Errno::INVAL } else { Errno::NOENT };
+                return write_link(self.call, table.target(inode?).ok_or(no_link)?, buffer, capacity);
             }
             Request::Create(kind, mode) => drop(table.create(caller, entry, kind, mode)?),
             Request::CreateLink(target) => table.create_link(caller, entry, target)?,
@@ -204,14 +217,6 @@ impl Syscall<'_> {
             Request::Watch(number, mask) => {
                 return self.watch_on_machine(number, file, mask).map(Action::Return);
             }
-            Request::SetMode(_)
-            | Request::SetOwner(..)
-            | Request::SetTimes(_)
-            | Request::SetAttribute(..)
-                if !file.is_writable =>
-            {
-                return Err(Errno(libc::EROFS));
-            }
             _ => {}
         }
         let new_pipe = matches!(request, Request::Create(Kind::Pipe, _)).then(|| file.real.clone());
@@ -248,12 +253,6 @@ fn describe_change(call: &Call, request: &Request) -> DiskUse {
     };
     let name = path.as_ref().and_then(|path| path.rsplit(|&byte| byte == b'/').next());
     DiskUse { verb, name: name.unwrap_or_default().to_vec(), bytes: 0, file: None }
-}
-
-/// Whether the call's descriptor has `O_PATH`. Its link in /proc then permits nothing.
-fn is_only_path(call: &Call) -> bool {
-    let link = call.tracee.proc_path(&format!("fd/{}", call.fd()));
-    link.symlink_metadata().is_ok_and(|it| it.mode() & libc::S_IRWXU == 0)
 }
 
 /// The target of a link is cut off silently.

@@ -94,7 +94,13 @@ impl Syscall<'_> {
         } else if self.kernel.has_root() {
             self.admit_in_container(&targets[0], flags)?;
         }
+        self.admit_opening(&targets[0], flags)?;
         if let Some(text) = self.generated_file(path) {
+            // `pthread_setname_np` writes to the `comm` of another thread.
+            if flags & O_ACCMODE != O_RDONLY && !path.ends_with("comm") {
+                return Err(Errno::ACCES);
+            }
+            self.note_reading(path);
             let copy = self.kernel.private.generate(&self.without_self(path), &text)?;
             return self.open_instead(&copy, flags).map(Action::Return);
         }

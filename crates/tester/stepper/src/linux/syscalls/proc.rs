@@ -1,7 +1,7 @@
 //! The generated part of /proc, which agrees with the virtual ids, clocks and sockets. The constant files are
 //! in [`setup`](crate::linux::kernel::setup).
 //!
-//! It shows neither the names of Unix sockets nor an eventfd's current count. Of a file's hard links, it
+//! It shows no eventfd's current count. Of a file's hard links, it
 //! shows the one that was opened last.
 
 use std::fmt::Write as _;
@@ -11,7 +11,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use ovid_sorted::SortedSet;
+
 use super::{Call, Syscall};
+use crate::files::PAGE;
 use crate::files::attributes::{MEMORY_DEVICE, Status};
 use crate::files::inode::{Attributes, Caller, Kind};
 use crate::host::procfs::Procfs;
@@ -19,40 +22,39 @@ use crate::host::tracee::Tracee;
 use crate::host::view::{Resolved, bytes};
 use crate::linux::kernel::arch::{self, libc};
 use crate::linux::kernel::interfaces::Interface;
+use crate::linux::kernel::memory_use::STACK_BYTES;
+use crate::linux::kernel::open_files::File;
 use crate::linux::kernel::priorities::Priorities;
-use crate::linux::kernel::process_view::JIFFY_NS;
 use crate::linux::kernel::processes::Relations;
 use crate::linux::kernel::setup::{MOUNT_INFO, MOUNTS};
 use crate::linux::kernel::signals::{Handler, bit};
+use crate::linux::kernel::sysfs;
 use crate::linux::kernel::terminals::SLAVE_MAJOR;
 use crate::linux::kernel::threads::Task;
+use crate::linux::kernel::usage::JIFFY_NS;
 use crate::maps::{self, Disguise};
 use crate::net::{Protocol, SocketId};
-use crate::shared::clock::{BOOT_NS, SECOND_NS};
-use crate::{EPOCH_NS, FixedHasher};
+use crate::shared::clock::BOOT_NS;
+use crate::{EPOCH_NS, FixedHasher, IncidentKind, channels};
 
 impl Syscall<'_> {
     /// The contents of a file in /proc that would differ between runs, if the stepper has a substitute.
     pub(super) fn generated_file(&mut self, path: &Path) -> Option<String> {
         let parts: Vec<&str> = path.strip_prefix("/proc").ok()?.to_str()?.split('/').collect();
+        if let Some(text) = self.host_figures(&parts) {
+            return Some(text);
+        }
         let (id, rest) = match parts[..] {
             ["sys", "kernel", "random", "uuid"] => {
                 return Some(uuid([(); 2].map(|()| self.kernel.entropy.number())));
             }
             ["sys", "kernel", "random", "boot_id"] => return Some(uuid([1, 1])),
-            ["uptime"] => {
-                return Some(format!(
-                    "{0}.00 {0}.00\n",
-                    (BOOT_NS + self.kernel.shared.clock.now()) / SECOND_NS
-                ));
-            }
             ["sys", "kernel", "hostname"] => {
                 return self.kernel.interceptor.name.as_ref().map(|name| format!("{name}\n"));
             }
             ["sys", "kernel", "cap_last_cap"] if self.kernel.has_root() => {
                 return Some(format!("{}\n", crate::capabilities::LAST));
             }
-            ["diskstats"] => return Some(String::new()),
             ["vmstat"] | ["pressure", _] => return with_zeros(path),
             ["net" | "mounts", ..] => (self.kernel.task().process, &parts[..]),
             ["thread-self", ..] => (self.kernel.task().id, &parts[1..]),
@@ -61,6 +63,11 @@ impl Syscall<'_> {
             [process, ..] => (process.parse().ok()?, &parts[1..]),
             [] => return None,
         };
+        self.process_file(id, rest, parts.len() > 2 || parts[0] == "thread-self", path)
+    }
+
+    /// `rest` is the part of `path` below the folder of a process, or of one of its threads.
+    fn process_file(&mut self, id: i32, rest: &[&str], is_of_thread: bool, path: &Path) -> Option<String> {
         // Any thread stands for a first one that has exited.
         let (&slot, task) = self
             .kernel
@@ -68,15 +75,38 @@ impl Syscall<'_> {
             .iter()
             .filter(|(_, it)| [it.id, it.process].contains(&id))
             .min_by_key(|(_, it)| it.id)?;
-        let pages = RESIDENT_BYTES / 4096;
         match rest {
-            ["statm"] => Some(format!("{pages} {pages} 0 0 0 {pages} 0\n")),
+            ["statm"] => {
+                let memory = self.kernel.processes[&task.process].measure_memory();
+                let [all, resident, code, data] = [
+                    memory.mapped_bytes,
+                    memory.resident_bytes(),
+                    memory.code_bytes,
+                    memory.data_bytes + STACK_BYTES,
+                ]
+                .map(|bytes| bytes / PAGE);
+                Some(format!("{all} {resident} {code} {code} 0 {data} 0\n"))
+            }
             ["limits"] => Some(self.kernel.processes[&task.process].limits.describe()),
             ["maps"] => Some(self.memory_map(task.tracee)),
-            ["smaps" | "smaps_rollup"] => Some(String::new()),
-            ["io"] => with_zeros(&task.tracee.proc_path("io")),
+            [name @ ("smaps" | "smaps_rollup")] => {
+                let process = task.tracee;
+                Some(Self::mapping_sizes(process, &self.memory_map(process), *name == "smaps_rollup"))
+            }
+            ["io"] => {
+                let process = task.process;
+                Some(
+                    self.kernel
+                        .processes
+                        .get_mut(process)?
+                        .account
+                        .transfers
+                        .get_or_insert_default()
+                        .describe(),
+                )
+            }
             ["net", "snmp" | "snmp6" | "netstat" | "sockstat" | "sockstat6"] => with_zeros(path),
-            ["stat"] => self.process_stat(id, slot, task),
+            ["stat"] => self.process_stat(id, slot, task, is_of_thread),
             ["status"] => self.process_status(id, slot, task),
             ["comm"] if id != task.process => Some(task.name() + "\n"),
             ["children"] => Some(
@@ -94,6 +124,7 @@ impl Syscall<'_> {
                 let (major, minor) = MEMORY_DEVICE;
                 Some(format!("{MOUNT_INFO}22 20 {major}:{minor} / /dev/shm rw,relatime - tmpfs tmpfs rw\n"))
             }
+            ["net", "unix"] => Some(self.unix_sockets()),
             ["net", name] => self.network_file(name),
             _ => None,
         }
@@ -102,8 +133,30 @@ impl Syscall<'_> {
     /// The target of a socket's link, which has the inode that /proc/net shows.
     pub(super) fn socket_link(&self, real: &Path) -> Option<String> {
         let (owner, number) = linked_descriptor(self.call, real)?;
-        let socket = self.kernel.descriptors.socket(owner, number)?;
-        Some(format!("socket:[{}]", inode(socket.id)))
+        let inode = match self.kernel.descriptors.emulated(owner, number)? {
+            File::Socket(socket) => inode(socket.id),
+            File::Channel(channel) if matches!(channel.kind, channels::Kind::Socket(_)) => {
+                unix_inode(channel.id)
+            }
+            _ => return None,
+        };
+        Some(format!("socket:[{inode}]"))
+    }
+
+    /// Notes that a generated file has been opened, in case it has figures that cannot be made true.
+    pub(super) fn note_reading(&mut self, path: &Path) {
+        let parts: Vec<&str> = path.iter().filter_map(|it| it.to_str()).collect();
+        let kind = match parts[2..] {
+            ["vmstat" | "diskstats" | "loadavg"]
+            | ["pressure", _]
+            | [_, .., "io" | "statm" | "smaps" | "smaps_rollup"]
+            | [.., "net", "dev" | "snmp" | "snmp6" | "netstat" | "sockstat" | "sockstat6"] => {
+                IncidentKind::Figures(path.display().to_string())
+            }
+            [_, .., "stat" | "status"] => IncidentKind::ResidentSize,
+            _ => return,
+        };
+        self.kernel.note_incident(kind);
     }
 
     /// A path with the caller's ids in place of `self` and `thread-self`.
@@ -148,7 +201,7 @@ impl Syscall<'_> {
             kind,
             links: if file.shown == Path::new("/proc") { 2 } else { real.nlink() },
             length,
-            pages: length.div_ceil(crate::files::PAGE),
+            pages: length.div_ceil(PAGE),
             attributes: Attributes::new(real.mode() & 0o777, &owner),
         })
     }
@@ -169,14 +222,16 @@ impl Syscall<'_> {
     }
 
     fn thread_state(&self, slot: usize) -> &'static str {
-        if self.kernel.shared.slot(slot).due_ns.get() > self.kernel.shared.clock.now() {
+        if self.kernel.processes[&self.kernel.tasks[&slot].process].is_stopped {
+            "T (stopped)"
+        } else if self.kernel.shared.slot(slot).due_ns.get() > self.kernel.shared.clock.now() {
             "S (sleeping)"
         } else {
             "R (running)"
         }
     }
 
-    fn process_stat(&self, id: i32, slot: usize, task: &Task) -> Option<String> {
+    fn process_stat(&self, id: i32, slot: usize, task: &Task, is_of_thread: bool) -> Option<String> {
         let real = task.tracee.proc_file("stat");
         let name = task.name();
         // The fields after the name start with the third. Field 28 is the start of the stack, which the JVM
@@ -192,12 +247,16 @@ impl Syscall<'_> {
             .terminals
             .of_session(session)
             .map_or((0, -1), |(it, group)| (libc::makedev(SLAVE_MAJOR, it), group));
-        let times = format!(
-            "{} 0 0 0 {priority} {nice} {threads} 0 {}",
-            self.kernel.shared.clock.cpu_time() / JIFFY_NS,
-            BOOT_NS / JIFFY_NS
-        );
-        let memory = format!("{RESIDENT_BYTES} {} {} 0 0 {stack}", RESIDENT_BYTES / 4096, u64::MAX);
+        let process = &self.kernel.processes[&task.process];
+        let whole_ns = self.kernel.shared.process_cpu_time(task.process);
+        let own_ns = if is_of_thread { self.kernel.shared.slot(slot).cpu_ns.get() } else { whole_ns };
+        let [own, children, started] =
+            [own_ns, process.account.children.cpu_ns, BOOT_NS + process.account.started_ns]
+                .map(|time_ns| time_ns / JIFFY_NS);
+        let times = format!("{own} 0 {children} 0 {priority} {nice} {threads} 0 {started}");
+        let sizes = process.measure_memory();
+        let memory =
+            format!("{} {} {} 0 0 {stack}", sizes.mapped_bytes, sizes.resident_bytes() / PAGE, u64::MAX);
         let rest =
             format!("{} {} {real_time} {policy}{}", " 0".repeat(10), task.priorities.cpu(), " 0".repeat(11));
         let relations = format!("{parent} {group} {session} {terminal} {foreground}");
@@ -207,6 +266,8 @@ impl Syscall<'_> {
     fn process_status(&self, id: i32, slot: usize, task: &Task) -> Option<String> {
         let mut text = String::new();
         let process = self.kernel.processes[&task.process].relations();
+        let memory = self.kernel.processes[&task.process].measure_memory();
+        let kilobytes = |bytes: u64| format!("{:8} kB", bytes >> 10);
         let set = |signals: &mut dyn Iterator<Item = i32>| {
             format!("{:016x}", signals.fold(0, |set, it| set | bit(it)))
         };
@@ -233,11 +294,16 @@ impl Syscall<'_> {
                 "SigBlk" => format!("{:016x}", self.kernel.shared.slot(slot).mask.get()),
                 "SigIgn" => handled(|it| it.address == libc::SIG_IGN as u64),
                 "SigCgt" => handled(Handler::is_set),
-                "VmPeak" | "VmSize" | "VmHWM" | "VmRSS" | "RssAnon" | "VmData" => {
-                    format!("{:8} kB", RESIDENT_BYTES >> 10)
-                }
-                _ if real.ends_with(" kB") => "       0 kB".to_owned(),
-                "TracerPid" | "voluntary_ctxt_switches" | "nonvoluntary_ctxt_switches" => "0".to_owned(),
+                "VmPeak" | "VmSize" => kilobytes(memory.mapped_bytes),
+                "VmHWM" => kilobytes(self.kernel.processes[&task.process].account.peak_bytes()),
+                "VmRSS" => kilobytes(memory.resident_bytes()),
+                "RssAnon" => kilobytes(memory.anonymous_bytes),
+                "RssFile" | "VmExe" => kilobytes(memory.code_bytes),
+                "VmData" => kilobytes(memory.data_bytes),
+                "VmStk" => kilobytes(STACK_BYTES),
+                _ if real.ends_with(" kB") => kilobytes(0),
+                "voluntary_ctxt_switches" => self.kernel.shared.slot(slot).waits.get().to_string(),
+                "TracerPid" | "nonvoluntary_ctxt_switches" => "0".to_owned(),
                 "Cpus_allowed" => format!("{:x}", task.priorities.cpus),
                 "Cpus_allowed_list" => task.priorities.cpu_list(),
                 "Umask" | "Uid" | "Gid" | "Groups" => real.to_owned(),
@@ -247,6 +313,39 @@ impl Syscall<'_> {
             let _ = writeln!(text, "{name}:\t{value}");
         }
         (!text.is_empty()).then_some(text)
+    }
+
+    /// Those that a process of the host has a descriptor for.
+    fn unix_sockets(&self) -> String {
+        let files = self.kernel.processes.tracees().flat_map(|it| self.kernel.descriptors.of(it));
+        let ids: SortedSet<_> = files
+            .filter_map(|(_, file)| match file {
+                File::Channel(channel) if matches!(channel.kind, channels::Kind::Socket(_)) => {
+                    Some(channel.id)
+                }
+                _ => None,
+            })
+            .collect();
+        let table = self.kernel.net.channels();
+        let mut text = "Num       RefCount Protocol Flags    Type St Inode Path\n".to_owned();
+        for id in ids {
+            let socket = table.socket(id);
+            // The flag is `__SO_ACCEPTCON`, and the states are `SS_CONNECTED` and `SS_UNCONNECTED`.
+            let flags = u32::from(socket.is_listening()) << 16;
+            let state = if table.peer_address(id).is_ok() { 3 } else { 1 };
+            let name = match String::from_utf8_lossy(&socket.address) {
+                name if name.is_empty() => String::new(),
+                name if name.starts_with('\0') => format!(" {}", name.replace('\0', "@")),
+                name => format!(" {}", name.trim_end_matches('\0')),
+            };
+            let (kind, inode) = (socket.kind, unix_inode(id));
+            let _ = writeln!(
+                text,
+                "{:016x}: 00000002 00000000 {flags:08X} {kind:04X} {state:02X} {inode}{name}",
+                0
+            );
+        }
+        text
     }
 
     fn network_file(&self, name: &str) -> Option<String> {
@@ -315,7 +414,9 @@ pub(super) fn is_hidden(path: &Path) -> bool {
 /// descriptions of the machine.
 pub(super) fn is_volatile(path: &Path) -> bool {
     let Some(rest) = path.to_str().and_then(|text| text.strip_prefix("/proc/")) else {
-        return path.starts_with("/sys") && path.iter().any(|part| part == "net");
+        return path.starts_with("/sys")
+            && !path.starts_with(sysfs::INTERFACES)
+            && path.iter().any(|part| part == "net");
     };
     match rest.split('/').collect::<Vec<_>>()[..] {
         [_, .., "sched" | "schedstat" | "numa_maps"] | ["interrupts" | "timer_list"] => true,
@@ -345,6 +446,11 @@ fn inode(socket: SocketId) -> u64 {
     1_000_000 + socket.0
 }
 
+/// Far above those of the network's sockets.
+fn unix_inode(socket: channels::Id) -> u64 {
+    1_000_000_000 + socket.0
+}
+
 /// Each word of the address is in the machine's byte order.
 fn hexadecimal(address: Option<SocketAddr>, is_v6: bool) -> String {
     let octets = match address.map(|it| it.ip()) {
@@ -362,7 +468,6 @@ fn uuid([high, low]: [u64; 2]) -> String {
     format!("{}-{}-4{}-8{}-{}\n", &text[..8], &text[8..12], &text[13..16], &text[17..20], &text[20..])
 }
 
-const RESIDENT_BYTES: u64 = 16 << 20;
 /// For every mapped file without a name, which includes shared memory.
 const DELETED_INODE: u64 = 1;
 /// As in the table of mounts.

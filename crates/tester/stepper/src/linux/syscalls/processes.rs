@@ -2,7 +2,6 @@
 
 use libc::{CLONE_THREAD, CLONE_VFORK, CLONE_VM, EPERM, ESRCH, SIGCHLD, c_int};
 
-use super::machine::RUSAGE_WORDS;
 use super::{Action, Call, Syscall};
 use crate::host::tracee::{Errno, Tracee};
 use crate::host::{ProcessIds as _, call};
@@ -191,6 +190,9 @@ impl Syscall<'_> {
         let ChildWait { kind, id, options, result, usage } = ChildWait::of(self.call);
         let is_wait4 = kind.is_none();
         let target = match kind {
+            Some(_) if options & (libc::WEXITED | libc::WSTOPPED | libc::WCONTINUED) == 0 => {
+                return Err(Errno::INVAL);
+            }
             None => id,
             Some(libc::P_ALL) => -1,
             Some(libc::P_PID) if id > 0 => id,
@@ -214,8 +216,7 @@ impl Syscall<'_> {
         } else if let Some(zombie) = zombie.filter(|_| result != 0) {
             self.call.tracee.write(result, &zombie.status.to_ne_bytes())?;
         }
-        // A child's real use of resources differs between runs.
-        self.call.tracee.write_words(usage, &[0; RUSAGE_WORDS])?;
+        self.call.tracee.write_words(usage, &zombie.map_or_default(|it| it.usage).words())?;
         Ok(Action::Return(zombie.filter(|_| is_wait4).map_or(0, |zombie| zombie.id.into())))
     }
 

@@ -6,8 +6,7 @@ use std::cell::Cell;
 use super::{Action, Syscall};
 use crate::host::tracee::Errno;
 use crate::linux::kernel::arch;
-use crate::linux::kernel::threads::{Attachment, State};
-use crate::shared::{NEVER, Phase};
+use crate::linux::kernel::threads::State;
 
 impl Syscall<'_> {
     pub(super) fn trace_parent(
@@ -27,7 +26,7 @@ impl Syscall<'_> {
         let is_attached = matches!(task.state, State::Attached(it, _) if it.tracer == tracer);
         match request {
             libc::PTRACE_ATTACH if matches!(task.state, State::Attached(..)) => return Err(Errno::PERM),
-            libc::PTRACE_ATTACH => self.attach(slot, tracer),
+            libc::PTRACE_ATTACH => self.kernel.attach(slot, tracer),
             _ if !is_attached => return Err(Errno(libc::ESRCH)),
             libc::PTRACE_DETACH => self.kernel.detach(slot),
             PTRACE_GETREGS => self.call.tracee.write_words(data, &self.register_set(slot, NT_PRSTATUS)?)?,
@@ -55,16 +54,6 @@ impl Syscall<'_> {
             self.call.tracee.write(status, &libc::W_STOPCODE(libc::SIGSTOP).to_ne_bytes())?;
         }
         Ok(Action::Return(id.into()))
-    }
-
-    fn attach(&mut self, slot: usize, tracer: i32) {
-        let (thread, task) =
-            (self.kernel.shared.slot(slot), self.kernel.tasks.get_mut(&slot).expect("the thread exists"));
-        assert!(!matches!(task.state, State::Attached(..)), "a thread has one tracer");
-        // Not even a signal wakes a thread in this phase.
-        let (phase, due_ns) = (thread.phase.replace(Phase::RETURNING), thread.due_ns.replace(NEVER));
-        let before = Box::new(std::mem::take(&mut task.state));
-        task.state = State::Attached(Attachment { tracer, phase, due_ns, is_reported: false }, before);
     }
 
     fn register_set(&self, slot: usize, kind: u64) -> Result<Vec<u64>, Errno> {

@@ -1,5 +1,7 @@
 //! Decodes the many calls on names and attributes into a few requests.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use super::Call;
 use crate::files::attributes::NewTime;
 use crate::files::inode::Kind;
@@ -37,6 +39,22 @@ pub(crate) enum Request {
     Use,
 }
 
+impl Request {
+    pub(super) fn is_change(&self) -> bool {
+        !matches!(
+            self,
+            Self::Status { .. }
+                | Self::DiskStatus(_)
+                | Self::Access(_)
+                | Self::ReadLink(..)
+                | Self::Attribute(..)
+                | Self::ListAttributes(..)
+                | Self::Watch(..)
+                | Self::Use
+        )
+    }
+}
+
 /// Also returns the call's `AT_` flags, with `AT_EMPTY_PATH` wherever a descriptor may stand for the file.
 #[expect(non_upper_case_globals, reason = "the constants have their C names")]
 pub(crate) fn decode(call: &Call) -> Result<(Request, i32), Errno> {
@@ -56,6 +74,12 @@ pub(crate) fn decode(call: &Call) -> Result<(Request, i32), Errno> {
         SYS_stat | SYS_fstat => (status(second), plain),
         SYS_lstat => (status(second), AT_SYMLINK_NOFOLLOW),
         SYS_newfstatat => (status(third), flags(fourth, OF_STAT)?),
+        SYS_statx
+            if third as i32 & AT_STATX_SYNC_TYPE == AT_STATX_SYNC_TYPE
+                || fourth as i32 & STATX__RESERVED != 0 =>
+        {
+            return Err(Errno::INVAL);
+        }
         SYS_statx => (status(fifth), flags(third, OF_STAT)?),
         SYS_statfs | SYS_fstatfs => (Request::DiskStatus(second), plain),
         SYS_access => (access(second)?, 0),
@@ -96,7 +120,7 @@ pub(crate) fn decode(call: &Call) -> Result<(Request, i32), Errno> {
         SYS_removexattr | SYS_lremovexattr | SYS_fremovexattr => {
             (Request::SetAttribute(name(call, second)?, None, 0), plain)
         }
-        SYS_inotify_add_watch => (Request::Watch(first as i32, third as u32), 0),
+        SYS_inotify_add_watch => (watch(first as i32, third as u32)?, 0),
         SYS_execve | SYS_chdir => (Request::Use, 0),
         SYS_execveat => (Request::Use, fifth as i32),
         number => unreachable!("system call {number} names no file"),
@@ -109,6 +133,17 @@ pub(super) fn needs_open_file(call: &Call) -> bool {
     sets_times
         || table::row(call.number()).has(Flag::OnDescriptor)
             && ![SYS_fstat, SYS_fstatfs].contains(&call.number())
+}
+
+/// Whether a descriptor has `O_PATH`. Its link in /proc then permits nothing.
+pub(super) fn is_only_path(call: &Call, fd: i32) -> bool {
+    let link = call.tracee.proc_path(&format!("fd/{fd}"));
+    link.symlink_metadata().is_ok_and(|it| it.mode() & S_IRWXU == 0)
+}
+
+/// The error for a descriptor that is not of the kind that a call needs: `errno` if it is an open file at all.
+pub(super) fn of_wrong_kind(call: &Call, fd: i32, errno: Errno) -> Errno {
+    if call.tracee.inode(fd).is_none() || is_only_path(call, fd) { Errno(EBADF) } else { errno }
 }
 
 fn node(mode: u32) -> Result<Request, Errno> {
@@ -128,6 +163,11 @@ fn rename(flags: u32) -> Result<Request, Errno> {
         RENAME_EXCHANGE => Ok(Request::Rename(Rename::Exchange)),
         _ => Err(Errno::INVAL),
     }
+}
+
+fn watch(watcher: i32, mask: u32) -> Result<Request, Errno> {
+    let contradicts_itself = mask & IN_MASK_ADD != 0 && mask & IN_MASK_CREATE != 0;
+    if mask == 0 || contradicts_itself { Err(Errno::INVAL) } else { Ok(Request::Watch(watcher, mask)) }
 }
 
 fn link_target(call: &Call, address: u64) -> Result<Vec<u8>, Errno> {

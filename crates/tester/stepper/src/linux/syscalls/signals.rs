@@ -23,18 +23,19 @@ pub(super) enum Receiver {
     Behind(i32),
 }
 
-/// The arguments of `rt_sigtimedwait`, which are addresses.
+/// The arguments of `rt_sigtimedwait`. All but the last are addresses.
 struct SignalWait {
     set: u64,
     info: u64,
     timeout: u64,
+    set_bytes: u64,
 }
 
 impl SignalWait {
     fn of(call: &Call) -> Self {
         assert_eq!(call.number(), libc::SYS_rt_sigtimedwait, "no other call accepts a signal");
-        let [set, info, timeout, ..] = call.arguments();
-        Self { set, info, timeout }
+        let [set, info, timeout, set_bytes, ..] = call.arguments();
+        Self { set, info, timeout, set_bytes }
     }
 }
 
@@ -80,6 +81,20 @@ impl Syscall<'_> {
         if refused > 0 && receivers.is_empty() && target != -1 {
             return Err(Errno::PERM);
         }
+        // Of the other signals, and of those that `kill` sends, Linux only drops the details.
+        let is_queued = signal >= 32 && (given != 0 || thread.is_some());
+        let limit = |id| self.kernel.processes[&id].limits.soft(libc::RLIMIT_SIGPENDING);
+        if is_queued && receivers.iter().any(|&(id, _)| self.kernel.signals.is_full(id, limit(id))) {
+            return Err(Errno::AGAIN);
+        }
+        if signal == libc::SIGSTOP {
+            // The caller may be among them.
+            let action = self.suspend(Phase::RETURNING, 0, 0);
+            for (id, _) in receivers {
+                self.kernel.stop_process(id);
+            }
+            return Ok(action);
+        }
         for (id, slot) in receivers.into_iter().filter(|_| signal != 0) {
             self.kernel.post(id, slot, info);
         }
@@ -123,10 +138,13 @@ impl Syscall<'_> {
         self.call.tracee.write_words(old, &before.words(pointer)).map(|()| Action::Return(0))
     }
 
-    pub(super) fn list_pending_signals(&self, address: u64) -> Result<Action, Errno> {
+    pub(super) fn list_pending_signals(&self, address: u64, set_bytes: u64) -> Result<Action, Errno> {
         self.kernel.shared.charge_poll();
+        if set_bytes > SET_BYTES {
+            return Err(Errno::INVAL);
+        }
         let set = self.kernel.signals.pending(self.kernel.current) & self.kernel.shared.thread().mask.get();
-        self.call.tracee.write_words(address, &[set]).map(|()| Action::Return(0))
+        self.call.tracee.write(address, &set.to_le_bytes()[..set_bytes as usize]).map(|()| Action::Return(0))
     }
 
     pub(super) fn leave_handler(&mut self) -> Action {
@@ -158,7 +176,10 @@ impl Syscall<'_> {
 
     pub(super) fn wait_for_signal(&self) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
-        let SignalWait { set, timeout, .. } = SignalWait::of(self.call);
+        let SignalWait { set, timeout, set_bytes, .. } = SignalWait::of(self.call);
+        if set_bytes != SET_BYTES {
+            return Err(Errno::INVAL);
+        }
         let [set] = self.call.tracee.read_words(set)?;
         let timeout_ns =
             (timeout != 0).then(|| Layout::Timespec.decode(self.call.tracee.read_words(timeout)?));
@@ -174,3 +195,5 @@ impl Syscall<'_> {
             .map(|()| Action::Return(info.signal().into()))
     }
 }
+
+const SET_BYTES: u64 = 8;

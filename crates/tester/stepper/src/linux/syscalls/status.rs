@@ -52,7 +52,7 @@ pub(super) fn write_disk(tracee: Tracee, buffer: u64, kind: u64, is_full: bool) 
     // longest name; the fragment size; the flags of the mount; and padding.
     let flags = ST_VALID | libc::ST_RELATIME;
     tracee.write_words(
-        buffer,
+        super::required(buffer)?,
         &[kind, PAGE, DISK_PAGES, free, free, DISK_PAGES, free, 0, 255, PAGE, flags, 0, 0, 0, 0],
     )
 }

@@ -46,6 +46,13 @@ impl Syscall<'_> {
         old: u64,
     ) -> Result<Action, Errno> {
         self.kernel.shared.clock.spend(TICK_NS);
+        if new == 0 && old == 0 && self.call.number() != libc::SYS_setitimer {
+            return Err(Errno::FAULT);
+        } else if matches!(name, TimerName::File(_))
+            && flags as i32 & !(libc::TFD_TIMER_ABSTIME | libc::TFD_TIMER_CANCEL_ON_SET) != 0
+        {
+            return Err(Errno::INVAL);
+        }
         let layout = if let TimerName::Interval(_) = name { Layout::Timeval } else { Layout::Timespec };
         let (now, tracee) = (self.kernel.now(), self.call.tracee);
         let timer = self.timer_of(name)?;
@@ -126,7 +133,7 @@ impl Syscall<'_> {
             TimerName::Posix(id) => self.kernel.timers.posix(process, id),
             TimerName::File(fd) => match self.kernel.descriptors.emulated(self.call.process, fd) {
                 Some(File::Timer(file)) => self.kernel.timers.of_file(file).ok_or(Errno::INVAL),
-                _ => Err(Errno::INVAL),
+                _ => Err(super::requests::of_wrong_kind(self.call, fd, Errno::INVAL)),
             },
         }
     }

@@ -42,7 +42,7 @@ impl Syscall<'_> {
         if self.kernel.descriptors.is_untracked_file(self.call.process, transfer.fd) {
             self.note_read(transfer, self.kernel.inode_at(self.call.tracee, transfer.fd));
             self.kernel.shared.charge_file_call();
-            return Ok(Action::Pass);
+            return Ok(self.pass_file_read());
         }
         let (file, metadata) = self.file_of(transfer.fd)?;
         let kind = metadata.file_type();
@@ -55,6 +55,9 @@ impl Syscall<'_> {
         if kind.is_file() || kind.is_dir() || kind.is_char_device() {
             self.note_read(transfer, inode);
             self.kernel.shared.charge_file_call();
+            if kind.is_file() {
+                return Ok(self.pass_file_read());
+            }
             let is_random = kind.is_char_device() && RANDOM_DEVICES.contains(&metadata.rdev());
             return if is_random { self.fill_randomly(&transfer.buffers()?) } else { Ok(Action::Pass) };
         }
@@ -74,6 +77,19 @@ impl Syscall<'_> {
             self.kernel.shared.clock.spend(TICK_NS);
         }
         Ok(if blocks { self.call.wait(Until::Input(file), None) } else { Action::Pass })
+    }
+
+    fn pass_file_read(&mut self) -> Action {
+        if self.kernel.process().account.transfers.is_none() {
+            return Action::Pass;
+        }
+        if let Some(result) = self.kernel.complete(self.call)
+            && let Some(counts) = &mut self.kernel.process_mut().account.transfers
+        {
+            counts.reads += 1;
+            counts.read_bytes += u64::try_from(result).unwrap_or(0);
+        }
+        Action::Resume
     }
 
     /// Every socket is emulated. In the kernel, the call could reach the machine through a placeholder.
@@ -132,6 +148,10 @@ impl Syscall<'_> {
         // After its stall, the call is handled again.
         if !self.stalls_before_change() {
             self.copy_errors(transfer, Some(&file));
+            if let Some(counts) = &mut self.kernel.process_mut().account.transfers {
+                counts.writes += 1;
+                counts.written_bytes = counts.written_bytes.saturating_add(transfer.length().unwrap_or(0));
+            }
         }
         self.write_file(transfer, &file, &metadata)
     }
@@ -220,8 +240,7 @@ fn can_block(file: &Descriptor) -> bool {
 
 /// The error for a descriptor that should have been a socket.
 pub(super) fn not_a_socket(call: &Call, fd: i32) -> Errno {
-    let is_open = call.tracee.inode(fd).is_some();
-    Errno(if is_open { libc::ENOTSOCK } else { libc::EBADF })
+    super::requests::of_wrong_kind(call, fd, Errno(libc::ENOTSOCK))
 }
 
 /// Reads an array of `iovec`.

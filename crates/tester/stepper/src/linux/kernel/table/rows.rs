@@ -57,8 +57,8 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
     fdatasync            75  83 "i"      Handled(sync_data(fd));
     msync                26 227 "pzx"    Handled(sync_mapping(start, length, flags));
     sync                162  81 ""       Handled(sync_everything());
-    syncfs              306 267 "i"      Handled(sync_everything());
-    sync_file_range     277  84 "izzx"   Handled(sync_range());
+    syncfs              306 267 "i"      Handled(sync_file_system(fd));
+    sync_file_range     277  84 "izzx"   Handled(sync_range(fd, start, length, flags));
 
     // Descriptors.
     open                  2   _ "sxm"    Handled(open()) Opening;
@@ -197,10 +197,10 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
     timerfd_gettime     287  87 "ip"     Handled((fd, old) => swap_setting(TimerName::File(fd), 0, 0, old));
 
     // Randomness and the machine.
-    getrandom           318 278 "ozx"    Handled(read_random(buffer, length));
+    getrandom           318 278 "ozx"    Handled(read_random(buffer, length, flags));
     getcpu              309 168 "pp"     Handled(show_cpu(cpu, node));
     sysinfo              99 179 "p"      Handled(show_system(address));
-    getrusage            98 165 "ip"     Handled((_, address) => show_usage(address));
+    getrusage            98 165 "ip"     Handled(show_usage(who, address));
     times               100 153 "p"      Handled(show_times(address));
     clock_getres        229 114 "ip"     Handled(show_resolution(clock, address));
     adjtimex            159 171 "p"      Handled(adjust_clock(address));
@@ -243,7 +243,7 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
     rt_sigtimedwait     128 137 "pptz"   Handled(wait_for_signal());
     rt_sigaction         13 134 "ippz"   Handled(set_handler()) Bookkeeping Quick;
     sigaltstack         131 132 "pp"     Handled(set_signal_stack(new, old)) Bookkeeping;
-    rt_sigpending       127 136 "pz"     Handled(list_pending_signals(address));
+    rt_sigpending       127 136 "pz"     Handled(list_pending_signals(address, set_bytes));
     rt_sigreturn         15 139 ""       Handled(leave_handler()) Bookkeeping;
     signalfd            282   _ "ipz"    Handled((_, mask) => open_signal_file(mask));
     signalfd4           289  74 "ipzx"   Handled((_, mask) => open_signal_file(mask));

@@ -13,6 +13,7 @@ use crate::Notice;
 use crate::channels::sockets::Identity;
 use crate::channels::{Kind, Name, Side};
 use crate::files::inode::WRITE;
+use crate::host::paths::Target;
 use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
@@ -217,6 +218,8 @@ impl Syscall<'_> {
             return Err(Errno::INVAL);
         } else if self.kernel.has_root() {
             return Err(if file.real.exists() { Errno::ADDRINUSE } else { Errno::NOENT });
+        } else if self.is_read_only(&file) {
+            return Err(self.refuse_binding(&Target { name: path.to_vec(), file }));
         }
         self.kernel.on_file_change(&file.real)?;
         // Binding the placeholder creates the file with the program's rights, and keeps its inode in use.

@@ -85,7 +85,7 @@ fn a_refusal_takes_a_round_trip() {
 fn an_urgent_byte_keeps_its_place_among_the_writes_of_a_step_and_on_a_link_that_splits_them() {
     let pair = Pair::new(1);
     let (near, far) = pair.connect(pair.listen(false).unwrap());
-    pair.network.borrow_mut().change_links([(1, 2)].into_iter(), |_, faults| faults.is_split = true);
+    pair.network.borrow_mut().change_links([(1, 2)], |_, faults| faults.is_split = true);
     pair.client.send(near, b"ab", None).unwrap();
     pair.client.send_urgent(near, b"c!").unwrap();
     pair.client.send(near, b"de", None).unwrap();

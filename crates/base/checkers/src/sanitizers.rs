@@ -1,7 +1,7 @@
 //! Finds the reports of Go's race detector and of the sanitizers in what programs print.
 //!
-//! The grader's `sanitizers.py` has these rules for lines without a prefix, because a lab can run without this
-//! program.
+//! The grader's `sanitizers.py` has these rules for lines without a prefix, because a lab can run without
+//! this program.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};

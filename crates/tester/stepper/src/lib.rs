@@ -397,8 +397,8 @@ pub struct Step {
     /// The first MiB of the error output that is not in [`Step::output`], with the ids of its processes. That
     /// includes the writes to a file whose name ends in `.` and that id, as a sanitizer's `log_path` does.
     pub redirected_errors: Vec<(i32, Vec<u8>)>,
-    /// Each [`Command`] that has for the first time got data from a socket of another program, or connected to
-    /// its Unix socket.
+    /// Each [`Command`] that has for the first time got data from a socket of another program, or connected
+    /// to its Unix socket.
     pub served_commands: Vec<u64>,
     /// The program's clock at the end of the step. Calls take a little virtual time, so it is usually later
     /// than the start of the step.
@@ -496,7 +496,8 @@ pub enum Notice {
     Unpreempted(String),
     /// The call has failed as it does in many containers. Most programs then use another.
     Missing(String),
-    /// The call has failed at a bound of the host that the user's machine may lack. Many programs do not mind.
+    /// The call has failed at a bound of the host that the user's machine may lack. Many programs do not
+    /// mind.
     Restricted(String),
 }
 

@@ -35,8 +35,8 @@ pub struct Part {
     pub(crate) binary: Option<PathBuf>,
     /// The tests of that binary, if it is Go's and they are known.
     pub(crate) go_plan: Vec<String>,
-    /// Whether a name that it reports twice belongs to two tests. A Go package and its external tests may each
-    /// have a function of one name.
+    /// Whether a name that it reports twice belongs to two tests. A Go package and its external tests may
+    /// each have a function of one name.
     pub(crate) has_namesakes: bool,
     /// Whether it needs the wrapper of `go` there.
     pub(crate) wraps_go: bool,

@@ -109,7 +109,8 @@ impl Attributes {
     }
 }
 
-/// Checks that an extended attribute exists or is missing, as the `flags` of `setxattr` or its removal demand.
+/// Checks that an extended attribute exists or is missing, as the `flags` of `setxattr` or its removal
+/// demand.
 pub(crate) fn check_presence(exists: bool, has_new_value: bool, flags: i32) -> Result<(), Errno> {
     if exists && flags & XATTR_CREATE != 0 {
         Err(Errno::EXIST)

@@ -113,7 +113,8 @@ impl Shared {
         self.file_backlog_ns() > FILE_BACKLOG_NS_MAX
     }
 
-    /// Holds the running thread at the entry of its call if that backlog is full. Other threads run meanwhile.
+    /// Holds the running thread at the entry of its call if that backlog is full. Other threads run
+    /// meanwhile.
     pub(super) fn stalls_for_files(&self) -> bool {
         let is_full = self.is_file_backlog_full();
         if is_full {

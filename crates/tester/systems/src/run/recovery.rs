@@ -2,8 +2,9 @@
 //!
 //! Exit statuses do not show that, because a command that tolerates faults also passes if it is refused. A
 //! server that closes every connection unanswered has failed. A command that waits in vain may be reading an
-//! empty queue, so such a system gets no verdict. What an [`Answer`] means is not known here. If it has stayed
-//! the same since the faults and is new, one of the [`control_runs`](super::control_runs) looks for it.
+//! empty queue, so such a system gets no verdict. What an [`Answer`] means is not known here. If it has
+//! stayed the same since the faults and is new, one of the [`control_runs`](super::control_runs) looks for
+//! it.
 
 use std::time::Duration;
 

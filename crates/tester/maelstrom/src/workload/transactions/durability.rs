@@ -6,7 +6,8 @@ use ovid_checkers::history::{Finding, Operation, Outcome, Step};
 use serde_json::Value;
 
 /// Finds a list that lacks an acknowledged element, or a register that is unset although it was written or
-/// has a value that was overwritten. `final_reads` is the index at which the last round of final reads starts.
+/// has a value that was overwritten. `final_reads` is the index at which the last round of final reads
+/// starts.
 pub(super) fn find_loss(history: &[Operation<Vec<Step>, Vec<Step>>], final_reads: usize) -> Option<Finding> {
     let steps = |range: std::ops::Range<usize>| {
         range.flat_map(|index| {
@@ -77,7 +78,8 @@ mod tests {
 
     use super::*;
 
-    /// Each transaction has one step, and a node. They run one after the other, and the last is the final read.
+    /// Each transaction has one step, and a node. They run one after the other, and the last is the final
+    /// read.
     fn loss(transactions: &[(u32, &Step)]) -> Option<String> {
         let operation = |(&(node, step), at): (&(u32, &Step), u64)| Operation {
             client: node,

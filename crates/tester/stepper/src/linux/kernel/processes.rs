@@ -282,7 +282,8 @@ impl Processes {
         self.first_status
     }
 
-    /// The number of deaths, stops and continuations. A parent that waits for a child tries again when it changes.
+    /// The number of deaths, stops and continuations. A parent that waits for a child tries again when it
+    /// changes.
     pub(crate) fn exits(&self) -> u64 {
         self.exits
     }
@@ -572,7 +573,7 @@ mod tests {
     #[test]
     fn a_child_can_have_a_lower_id_than_its_parent() {
         let mut processes = family();
-        processes.remove(12, 0, |_| true);
+        processes.remove(12, 0, Usage::default(), |_| true);
         processes.add_child((13, 13), 12, Tracee(14), SIGCHLD);
         assert_eq!(processes.parents_first(), [10, 11, 13, 12]);
     }

@@ -129,7 +129,8 @@ impl Syscall<'_> {
         status::write(self.call.tracee, buffer, &status, is_extended)
     }
 
-    /// `other` is the second file of a link or a rename. Unless `is_named`, a descriptor stands for the first.
+    /// `other` is the second file of a link or a rename. Unless `is_named`, a descriptor stands for the
+    /// first.
     fn in_table(
         &mut self,
         request: Request,

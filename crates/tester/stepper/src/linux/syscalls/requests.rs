@@ -141,7 +141,8 @@ pub(super) fn is_only_path(call: &Call, fd: i32) -> bool {
     link.symlink_metadata().is_ok_and(|it| it.mode() & S_IRWXU == 0)
 }
 
-/// The error for a descriptor that is not of the kind that a call needs: `errno` if it is an open file at all.
+/// The error for a descriptor that is not of the kind that a call needs: `errno` if it is an open file at
+/// all.
 pub(super) fn of_wrong_kind(call: &Call, fd: i32, errno: Errno) -> Errno {
     if call.tracee.inode(fd).is_none() || is_only_path(call, fd) { Errno(EBADF) } else { errno }
 }

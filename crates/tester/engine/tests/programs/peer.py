@@ -201,7 +201,9 @@ def dial():
 def probe():
     """Creates Unix sockets, most of which never get a name or a peer."""
     for _ in range(100):
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | rng.choice((0, socket.SOCK_NONBLOCK))) as link:
+        with socket.socket(
+            socket.AF_UNIX, socket.SOCK_STREAM | rng.choice((0, socket.SOCK_NONBLOCK))
+        ) as link:
             if rng.random() < 0.3:
                 attempt("name", partial(link.bind, "\0probe"))
                 attempt("listen", link.listen)

@@ -108,7 +108,9 @@ class Commands(Bank):
     def test_a_check_repeats_until_it_passes_and_shares_the_folder(self):
         test = 'setup = "echo 3 >n"\nrun = "./audit"\ncheck = "read n <n; echo $((n - 1)) >n; [ $n = 0 ]"'
         self.write(test)
-        self.ovid("--seed", 1, status=0)
+        self.assertIn(
+            "failed and then passed, but did not pass when it waited", self.ovid("--seed", 1, status=2)
+        )
         self.edit("system.toml", "echo 3", "echo 99")
         self.assertIn("did not pass in 5 s", self.ovid("--seed", 1, status=1))
 

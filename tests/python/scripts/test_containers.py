@@ -109,7 +109,7 @@ class Files(InDocker):
             0 do os.symlink("/tmp/a", "/dev/shm/b"); open("/dev/shm/b", "w").write("c"); os.chdir("/")
             0 show open("tmp/a").read(), os.path.realpath("/dev/shm/b") -> ('c', '/tmp/a')
             0 show os.rename("/tmp/a", "{self.submission}/a") -> OSError
-            0 show open("/etc/new", "w") -> OSError
+            0 show os.system("touch /etc/new 2>&1 | grep -Eq 'Read-only|Permission denied'") -> 0
             0 show open("{self.submission}/large", "r+").write("x"), os.system("echo >/dev/stderr") -> (1, 0)
             1 show open("large").read(1), os.path.exists("/tmp/a") -> ('\\x00', False)
             0 do unix = socket.socket(socket.AF_UNIX); unix.bind("/tmp/unix"); unix.listen()

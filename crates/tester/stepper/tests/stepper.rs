@@ -281,10 +281,8 @@ fn a_loop_that_counts_is_preempted_by_the_real_clock_with_a_notice() {
     program.stall_limit = Duration::from_secs(2);
     let Finished { seconds, code, notices, .. } = finish(&program).unwrap();
     assert_eq!((seconds, code), (20, Some(0)));
-    assert!(
-        matches!(&notices[..], [Notice::Leak(what)] if what.contains("thread 2 of `python")),
-        "{notices:?}"
-    );
+    let [Notice::Leak(preemption), Notice::Unrepeatable(wait)] = &notices[..] else { panic!("{notices:?}") };
+    assert!([preemption, wait].iter().all(|it| it.contains("thread 2 of `python")), "{notices:?}");
 }
 
 #[test]

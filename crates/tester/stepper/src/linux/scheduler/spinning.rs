@@ -257,8 +257,8 @@ impl Stepper {
             return Some(Turn::Continues);
         }
         let spin = self.kernel.task_mut().spin.as_mut()?;
-        // The first pass may belong to a round that has already looked for the news.
-        spin.has_news &= states.len() < 2;
+        // An interpreter may pass the point several times before it next looks for the news.
+        spin.has_news &= states.len() < HITS_MAX / 2;
         if pursuit.is_free && !spin.has_news {
             pursuit.trap = None;
             return Some(Turn::Continues);

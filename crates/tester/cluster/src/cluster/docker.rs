@@ -36,13 +36,23 @@ use super::tasks::Context;
 
 /// Why a request is not carried out.
 enum Refusal {
-    /// Docker's daemon would give this message.
-    Daemon(String),
+    /// Docker's daemon would give this status and message.
+    Daemon(Status, String),
     /// Docker's client would give this status and message.
     Client(i32, String),
     /// Docker might carry it out.
     Unsupported(String),
     Internal(anyhow::Error),
+}
+
+/// The HTTP status of a refusal in the Engine API.
+#[derive(Clone, Copy)]
+enum Status {
+    BadRequest = 400,
+    Forbidden = 403,
+    NotFound = 404,
+    Conflict = 409,
+    ServerError = 500,
 }
 
 impl Context<'_> {
@@ -81,7 +91,7 @@ impl Context<'_> {
                 cluster.abandon(text)
             }
             Err(Refusal::Internal(error)) => Err(error.context(format!("cannot carry out `{line}`"))),
-            Err(Refusal::Daemon(_) | Refusal::Client(..)) => unreachable!("these have become replies"),
+            Err(Refusal::Daemon(..) | Refusal::Client(..)) => unreachable!("these have become replies"),
         }
     }
 
@@ -166,7 +176,7 @@ impl Refusal {
     /// What the test gets, if Docker would refuse too.
     fn into_reply(self) -> Result<Reply, Self> {
         match self {
-            Self::Daemon(why) => Ok(Reply::error(1, &format!("Error response from daemon: {why}"))),
+            Self::Daemon(_, why) => Ok(Reply::error(1, &format!("Error response from daemon: {why}"))),
             Self::Client(status, why) => Ok(Reply::error(status, &why)),
             other => Err(other),
         }

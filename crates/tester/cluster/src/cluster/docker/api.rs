@@ -24,7 +24,7 @@ use self::creation::{labels, text};
 use super::creation::{find_source, source, without_tag};
 use super::daemon::SIGKILL;
 use super::request::{Change, Listing, Names, NetworkVerb, Stop};
-use super::{REPLY_TIME, Refusal};
+use super::{REPLY_TIME, Refusal, Status};
 use crate::cluster::mailbox::API_PORT;
 use crate::cluster::tasks::Context;
 use crate::cluster::{Cluster, FOREVER};
@@ -62,7 +62,8 @@ impl Context<'_> {
             let response = match self.route(&call).await {
                 Ok(Response::Hijacked) => break,
                 Ok(response) => response,
-                Err(Refusal::Daemon(why) | Refusal::Client(_, why)) => Response::error(status_of(&why), &why),
+                Err(Refusal::Daemon(status, why)) => Response::error(status as u16, &why),
+                Err(Refusal::Client(_, why)) => Response::error(Status::ServerError as u16, &why),
                 Err(Refusal::Unsupported(why)) => return self.refuse_call(client, &line, &why),
                 Err(Refusal::Internal(error)) => return Err(error.context(format!("cannot serve {line}"))),
             };
@@ -132,7 +133,8 @@ impl Context<'_> {
             ("POST", ["restart"]) => Change::Restart(Stop { timeout, names: none() }),
             ("POST", ["kill"]) => {
                 let number = call.parameter("signal").map_or(Ok(SIGKILL), signal);
-                let signal = number.map_err(|why| Refusal::Daemon(format!("Invalid signal: {why}")))?;
+                let signal = number
+                    .map_err(|why| Refusal::Daemon(Status::BadRequest, format!("Invalid signal: {why}")))?;
                 Change::Kill { signal, names: none() }
             }
             ("POST", ["pause"]) => Change::Pause(Names { names: none() }),
@@ -227,7 +229,7 @@ impl Call {
     /// A filter is a list, or an object whose keys are the list.
     fn listing(&self) -> Result<Listing, Refusal> {
         let filters: serde_json::Map<_, _> = serde_json::from_str(self.parameter("filters").unwrap_or("{}"))
-            .map_err(|why| Refusal::Daemon(format!("Invalid filter: {why}")))?;
+            .map_err(|why| Refusal::Daemon(Status::BadRequest, format!("Invalid filter: {why}")))?;
         let mut filter = Vec::new();
         for (key, values) in filters {
             let keys = values.as_object().into_iter().flat_map(|it| it.keys().cloned());
@@ -240,7 +242,8 @@ impl Call {
         if self.body.is_empty() {
             return Ok(Value::Null);
         }
-        serde_json::from_slice(&self.body).map_err(|why| Refusal::Daemon(format!("Invalid JSON: {why}")))
+        serde_json::from_slice(&self.body)
+            .map_err(|why| Refusal::Daemon(Status::BadRequest, format!("Invalid JSON: {why}")))
     }
 }
 
@@ -249,18 +252,5 @@ fn not_served() -> Refusal {
 }
 
 fn no_such_image(name: &str) -> Refusal {
-    Refusal::Daemon(format!("No such image: {name}"))
+    Refusal::Daemon(Status::NotFound, format!("No such image: {name}"))
 }
-
-/// The status that goes with one of the daemon's messages.
-fn status_of(why: &str) -> u16 {
-    let known = STATUSES.iter().find(|(_, phrases)| phrases.iter().any(|phrase| why.contains(phrase)));
-    known.map_or(500, |&(status, _)| status)
-}
-
-const STATUSES: [(u16, &[&str]); 4] = [
-    (400, &["Invalid ", "No command specified", super::lifecycle::CANNOT_START]),
-    (403, &["has active endpoints", "is a pre-defined network", "already exists in network"]),
-    (404, &["No such ", "not found", "no such volume", "Could not find"]),
-    (409, &["Conflict", "is not running", "paused", "cannot remove", "already exists", "volume is in use"]),
-];

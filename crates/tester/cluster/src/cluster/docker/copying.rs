@@ -104,7 +104,7 @@ impl Cluster<'_> {
         match place.filter(|&it| self.has_started(it)).map_or(Ok(()), |it| self.write_uploads(it)) {
             Ok(()) => Ok(()),
             Err(Refusal::Internal(error)) => Err(error),
-            Err(Refusal::Unsupported(why) | Refusal::Daemon(why) | Refusal::Client(_, why)) => {
+            Err(Refusal::Unsupported(why) | Refusal::Daemon(_, why) | Refusal::Client(_, why)) => {
                 self.abandon(super::cannot_carry_out("a wipe", &why))
             }
         }

@@ -10,9 +10,9 @@ use ovid_images::container::{Container, Restart};
 use ovid_images::image::{self, Image};
 use ovid_shell::{self as shell, Command, quoted};
 
-use super::Refusal;
 use super::daemon::{Entry, Reaper, Recipe, SHORT_ID, id_of, is_name};
 use super::request::Create;
+use super::{Refusal, Status};
 use crate::blueprint::{Blueprint, Containers, main_command};
 use crate::cluster::{Cluster, News};
 
@@ -30,7 +30,10 @@ pub(super) fn find_source<'a>(blueprint: &'a Blueprint, name: &str) -> Result<Op
     }
     let (images, command) = (&blueprint.images, blueprint.containers.commands.get(&image::tagged(name)));
     if command.is_none() && image::unambiguous(name).is_none() {
-        return Err(Refusal::Daemon(format!("Invalid reference format: {}", printable(name, ""))));
+        return Err(Refusal::Daemon(
+            Status::BadRequest,
+            format!("Invalid reference format: {}", printable(name, "")),
+        ));
     }
     let image = if command.is_some() && images.paths.is_none() { None } else { images.find(name)? };
     Ok(image.map(Source::Image).or(command.map(Source::Command)))
@@ -66,15 +69,19 @@ impl Cluster<'_> {
         let id = id_of(&format!("container {place}"));
         let name = create.name.clone().unwrap_or_else(|| format!("unnamed_{place}"));
         if !is_name(&name) || name.len() < 2 {
-            return Err(Refusal::Daemon(format!(
-                "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"
-            )));
+            return Err(Refusal::Daemon(
+                Status::BadRequest,
+                format!("Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"),
+            ));
         } else if let Some((_, other)) = self.docker.present().find(|(_, it)| it.name == name) {
-            return Err(Refusal::Daemon(format!(
-                "Conflict. The container name \"/{name}\" is already in use by container \"{}\". You have to \
+            return Err(Refusal::Daemon(
+                Status::Conflict,
+                format!(
+                    "Conflict. The container name \"/{name}\" is already in use by container \"{}\". You have to \
                  remove (or rename) that container to be able to reuse that name.",
-                other.id
-            )));
+                    other.id
+                ),
+            ));
         }
         let reaper = is_reaper(&create.process.words[0]).then(Reaper::default);
         let host = self.free_spare(reaper.is_some())?;
@@ -196,7 +203,7 @@ fn for_one_command(service: &Container, hostname: &str, create: &Create) -> Resu
 fn configure(mut container: Container, create: &Create) -> Result<Container, Refusal> {
     let process = &create.process;
     if container.arguments.is_empty() {
-        return Err(Refusal::Daemon("No command specified".to_owned()));
+        return Err(Refusal::Daemon(Status::BadRequest, "No command specified".to_owned()));
     }
     container.env.extend(process.env.iter().cloned());
     container.stop_signal = create.stop_signal.unwrap_or(container.stop_signal);

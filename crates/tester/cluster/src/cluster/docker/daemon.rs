@@ -17,7 +17,7 @@ use ovid_shell::Command;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::Refusal;
+use super::{Refusal, Status};
 use crate::blueprint::Blueprint;
 use crate::cluster::Cluster;
 
@@ -186,7 +186,9 @@ impl Daemon {
         let named = self.present().find(|(_, it)| it.name == name.trim_start_matches('/'));
         let found =
             named.or_else(|| self.present().find(|(_, it)| name.len() >= 4 && it.id.starts_with(name)));
-        found.map(|(place, _)| place).ok_or_else(|| Refusal::Daemon(format!("No such container: {name}")))
+        found
+            .map(|(place, _)| place)
+            .ok_or_else(|| Refusal::Daemon(Status::NotFound, format!("No such container: {name}")))
     }
 }
 

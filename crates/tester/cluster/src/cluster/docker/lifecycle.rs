@@ -6,9 +6,9 @@ use std::time::Duration;
 use ovid_images::compose::subnet_of;
 use ovid_images::container::Restart;
 
-use super::Refusal;
 use super::daemon::{Entry, Reaper, SIGKILL};
 use super::request::{Change, Create, Position, Stop};
+use super::{Refusal, Status};
 use crate::cluster::mailbox::Reply;
 use crate::cluster::tasks::Context;
 use crate::cluster::{Cluster, FOREVER};
@@ -26,7 +26,7 @@ impl Context<'_> {
         is_detached: bool,
     ) -> Result<Reply, Refusal> {
         let of_run = |refusal| match refusal {
-            Refusal::Daemon(why) => {
+            Refusal::Daemon(_, why) => {
                 Refusal::Client(status_of_run(&why), format!("docker: Error response from daemon: {why}."))
             }
             other => other,
@@ -143,7 +143,7 @@ impl Context<'_> {
         cluster.order_stop(host);
         cluster.stop(host);
         cluster.docker.containers[place].earlier_starts += 1;
-        Err(Refusal::Daemon(format!("{CANNOT_START}: {why}")))
+        Err(Refusal::Daemon(Status::BadRequest, format!("{CANNOT_START}: {why}")))
     }
 }
 
@@ -152,22 +152,25 @@ impl Cluster<'_> {
     pub(super) fn admit_change(&mut self, change: &Change, place: usize) -> Result<usize, Refusal> {
         let is_paused = self.orders(self.docker.containers[place].host).is_paused;
         let (is_up, Entry { id, name, .. }) = (self.is_up(place), &self.docker.containers[place]);
-        Err(Refusal::Daemon(match change {
-            Change::Start(_) if is_paused => {
-                "cannot start a paused container, try unpause instead".to_owned()
-            }
-            Change::Kill { .. } if !is_up => {
-                format!("Cannot kill container: {name}: Container {id} is not running")
-            }
-            Change::Pause(_) if !is_up => format!("Container {id} is not running"),
-            Change::Pause(_) if is_paused => format!("Container {id} is already paused"),
-            Change::Unpause(_) if !is_paused => format!("Container {id} is not paused"),
-            Change::Rm { force: false, .. } if is_up => format!(
-                "You cannot remove a running container {id}. Stop the container before attempting removal or \
+        Err(Refusal::Daemon(
+            Status::Conflict,
+            match change {
+                Change::Start(_) if is_paused => {
+                    "cannot start a paused container, try unpause instead".to_owned()
+                }
+                Change::Kill { .. } if !is_up => {
+                    format!("Cannot kill container: {name}: Container {id} is not running")
+                }
+                Change::Pause(_) if !is_up => format!("Container {id} is not running"),
+                Change::Pause(_) if is_paused => format!("Container {id} is already paused"),
+                Change::Unpause(_) if !is_paused => format!("Container {id} is not paused"),
+                Change::Rm { force: false, .. } if is_up => format!(
+                    "You cannot remove a running container {id}. Stop the container before attempting removal or \
                  force remove"
-            ),
-            _ => return Ok(place),
-        }))
+                ),
+                _ => return Ok(place),
+            },
+        ))
     }
 
     /// Orders the start of a container that is down. Returns its server.
@@ -251,6 +254,6 @@ fn status_of_run(why: &str) -> i32 {
     }
 }
 
-pub(super) const CANNOT_START: &str = "unable to start container process";
+const CANNOT_START: &str = "unable to start container process";
 /// Docker takes this long on a busy machine. Programs come to rely on the gaps between their starts.
 pub(super) const START_TIME: Duration = Duration::from_secs(1);

@@ -9,9 +9,9 @@ use std::ops::Range;
 use ovid_engine::Attachment;
 use ovid_images::compose::{self, Service};
 
-use super::Refusal;
 use super::daemon::{Daemon, Endpoint, Entry, Network, Reaper, SHORT_ID, id_of, is_name};
 use super::request::NetworkVerb;
+use super::{Refusal, Status};
 use crate::blueprint::Blueprint;
 use crate::cluster::Cluster;
 use crate::cluster::mailbox::Reply;
@@ -49,7 +49,7 @@ impl Daemon {
         self.networks
             .iter()
             .find(is_meant)
-            .ok_or_else(|| Refusal::Daemon(format!("network {name} not found")))
+            .ok_or_else(|| Refusal::Daemon(Status::NotFound, format!("network {name} not found")))
     }
 
     pub(super) fn endpoint(
@@ -61,13 +61,15 @@ impl Daemon {
     ) -> Result<Endpoint, Refusal> {
         let (Network { name: network, pool, .. }, name) = (self.network(network)?, &entry.name);
         if entry.endpoints.iter().any(|it| it.attachment.network == *network) {
-            return Err(Refusal::Daemon(format!(
-                "endpoint with name {name} already exists in network {network}"
-            )));
+            return Err(Refusal::Daemon(
+                Status::Forbidden,
+                format!("endpoint with name {name} already exists in network {network}"),
+            ));
         } else if let Some(address) = fixed.filter(|it| !pool.contains(&it.to_bits())) {
-            return Err(Refusal::Daemon(format!(
-                "Invalid address {address}: It does not belong to any of this network's subnets"
-            )));
+            return Err(Refusal::Daemon(
+                Status::BadRequest,
+                format!("Invalid address {address}: It does not belong to any of this network's subnets"),
+            ));
         }
         let mut names = Vec::new();
         if network != BRIDGE {
@@ -104,13 +106,19 @@ impl Daemon {
                 "there can be {NETWORKS_MAX} networks, with plain names"
             )));
         } else if self.networks.iter().any(|it| it.name == name) {
-            return Err(Refusal::Daemon(format!("network with name {name} already exists")));
+            return Err(Refusal::Daemon(
+                Status::Conflict,
+                format!("network with name {name} already exists"),
+            ));
         }
         let is_free = |pool: &Range<u32>| {
             self.networks.iter().all(|it| it.pool.end <= pool.start || pool.end <= it.pool.start)
         };
         let Some(pool) = subnet.or_else(|| compose::default_pools().find(is_free)).filter(is_free) else {
-            return Err(Refusal::Daemon("Pool overlaps with other one on this address space".to_owned()));
+            return Err(Refusal::Daemon(
+                Status::ServerError,
+                "Pool overlaps with other one on this address space".to_owned(),
+            ));
         };
         let network = Network { name, pool, labels };
         let id = network.id();
@@ -124,11 +132,15 @@ impl Daemon {
         let is_member =
             |it: &Entry| it.is_plugged && it.endpoints.iter().any(|it| it.attachment.network == *name);
         if name == BRIDGE {
-            return Err(Refusal::Daemon(format!("{name} is a pre-defined network and cannot be removed")));
+            return Err(Refusal::Daemon(
+                Status::Forbidden,
+                format!("{name} is a pre-defined network and cannot be removed"),
+            ));
         } else if self.present().any(|(_, entry)| is_member(entry)) {
-            return Err(Refusal::Daemon(format!(
-                "error while removing network: network {name} id {id} has active endpoints"
-            )));
+            return Err(Refusal::Daemon(
+                Status::Forbidden,
+                format!("error while removing network: network {name} id {id} has active endpoints"),
+            ));
         }
         self.networks.retain(|it| it.name != *name);
         Ok(Reply::lines([given]))
@@ -167,9 +179,10 @@ impl Cluster<'_> {
                     (self.docker.find(&container)?, self.docker.network(&network)?.name.clone());
                 let Entry { id, endpoints, .. } = &mut self.docker.containers[place];
                 let Some(index) = endpoints.iter().position(|it| it.attachment.network == network) else {
-                    return Err(Refusal::Daemon(format!(
-                        "container {id} is not connected to network {network}"
-                    )));
+                    return Err(Refusal::Daemon(
+                        Status::ServerError,
+                        format!("container {id} is not connected to network {network}"),
+                    ));
                 };
                 endpoints.remove(index);
                 self.note_action("network disconnect", &format!(" {network}"), place);
@@ -213,9 +226,10 @@ impl Cluster<'_> {
                 *outer = free.unwrap_or(u16::MAX);
             }
             if used.contains(outer) {
-                return Err(Refusal::Daemon(format!(
-                    "Bind for 0.0.0.0:{outer} failed: port is already allocated"
-                )));
+                return Err(Refusal::Daemon(
+                    Status::ServerError,
+                    format!("Bind for 0.0.0.0:{outer} failed: port is already allocated"),
+                ));
             }
             used.push(*outer);
         }
@@ -254,7 +268,8 @@ impl Cluster<'_> {
         if used.contains(address) || !pool.contains(&address.to_bits()) {
             let free = pool.clone().map(Ipv4Addr::from).find(|it| !used.contains(it));
             let free = free.filter(|_| !endpoint.is_fixed);
-            *address = free.ok_or_else(|| Refusal::Daemon("Address already in use".to_owned()))?;
+            *address = free
+                .ok_or_else(|| Refusal::Daemon(Status::ServerError, "Address already in use".to_owned()))?;
         }
         let is_rival = |&host: &u32| !self.has_networks(host) && self.blueprint.address(host) == *address;
         match self.hosts().into_iter().find(is_rival).map(|host| self.blueprint.name(host)) {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use ovid_images::SECONDS_MAX;
 
-use super::Refusal;
 use super::daemon::{Entry, code_of};
 use super::request::{Exec, Position, Process, ServiceLogs};
+use super::{Refusal, Status};
 use crate::cluster::Cluster;
 use crate::cluster::mailbox::{Caller, Reply};
 use crate::cluster::tasks::Context;
@@ -88,9 +88,12 @@ impl Cluster<'_> {
     pub(super) fn admit_exec(&mut self, place: usize) -> Result<(), Refusal> {
         let Entry { host, id, name, removal, .. } = self.docker.containers[place].clone();
         if removal.is_some() || !self.is_running(host) {
-            Err(Refusal::Daemon(format!("Container {id} is not running")))
+            Err(Refusal::Daemon(Status::Conflict, format!("Container {id} is not running")))
         } else if self.orders(host).is_paused {
-            Err(Refusal::Daemon(format!("Container {name} is paused, unpause the container before exec")))
+            Err(Refusal::Daemon(
+                Status::Conflict,
+                format!("Container {name} is paused, unpause the container before exec"),
+            ))
         } else {
             Ok(())
         }

@@ -1,12 +1,12 @@
 //! The named volumes of the test's own containers. All containers that mount one have the same disk.
 
-use super::Refusal;
 use super::daemon::{Daemon, Volume, id_of};
+use super::{Refusal, Status};
 
 impl Daemon {
     pub(super) fn volume(&self, name: &str) -> Result<&Volume, Refusal> {
         let found = self.volumes.iter().find(|it| it.name == name);
-        found.ok_or_else(|| Refusal::Daemon(format!("get {name}: no such volume")))
+        found.ok_or_else(|| Refusal::Daemon(Status::NotFound, format!("get {name}: no such volume")))
     }
 
     /// Returns the volume with this name if there is one.
@@ -23,7 +23,7 @@ impl Daemon {
     pub(super) fn remove_volume(&mut self, name: &str) -> Result<(), Refusal> {
         self.volume(name)?;
         if self.present().flat_map(|(_, it)| &it.recipe).any(|it| it.volumes.iter().any(|own| own == name)) {
-            return Err(Refusal::Daemon(format!("remove {name}: volume is in use")));
+            return Err(Refusal::Daemon(Status::Conflict, format!("remove {name}: volume is in use")));
         }
         self.volumes.retain(|it| it.name != name);
         Ok(())

@@ -8,9 +8,9 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 use tar::EntryType;
 
-use super::super::Refusal;
 use super::super::copying::{BYTES_MAX, FOLDER, KIND, REGULAR, TOO_MUCH};
 use super::super::daemon::Item;
+use super::super::{Refusal, Status};
 use super::connection::{Call, Response, header};
 use crate::cluster::Cluster;
 
@@ -18,7 +18,8 @@ impl Cluster<'_> {
     /// A container that has not started gets the files with its disk.
     pub(super) fn put_archive(&mut self, call: &Call, place: usize) -> Result<Response, Refusal> {
         let path = Path::new("/").join(call.parameter("path").unwrap_or_default());
-        let items = unpack(&call.body).map_err(|why| Refusal::Daemon(format!("Invalid archive: {why}")))?;
+        let items = unpack(&call.body)
+            .map_err(|why| Refusal::Daemon(Status::BadRequest, format!("Invalid archive: {why}")))?;
         let items = items.ok_or_else(|| Refusal::Unsupported(TOO_MUCH.to_owned()))?;
         let (has_started, entry) = (self.has_started(place), &mut self.docker.containers[place]);
         let absent = not_found(&path, &entry.name);
@@ -100,5 +101,8 @@ fn pack(top: &Path, items: &[Item]) -> io::Result<Vec<u8>> {
 }
 
 fn not_found(path: &Path, container: &str) -> Refusal {
-    Refusal::Daemon(format!("Could not find the file {} in container {container}", path.display()))
+    Refusal::Daemon(
+        Status::NotFound,
+        format!("Could not find the file {} in container {container}", path.display()),
+    )
 }

@@ -10,13 +10,13 @@ use ovid_images::compose::{parse_subnet, tmpfs};
 use ovid_images::container::{Container, change_capabilities, signal};
 use serde_json::{Value, json};
 
-use super::super::Refusal;
 use super::super::copying::{KIND, REGULAR};
 use super::super::creation::{Source, find_source};
 use super::super::daemon::Recipe;
 use super::super::networks::BRIDGE;
 use super::super::request::{Create, NetworkVerb, Process, publication};
 use super::super::volumes::VOLUMES_DISK;
+use super::super::{Refusal, Status};
 use super::connection::{Call, Response};
 use super::no_such_image;
 use crate::cluster::Cluster;
@@ -260,7 +260,10 @@ fn read_endpoint(endpoint: &Value) -> Result<(Option<Ipv4Addr>, Vec<String>), Re
     check(endpoint, "Aliases IPAMConfig NetworkID")?;
     check(&endpoint["IPAMConfig"], "IPv4Address")?;
     let ip = text(&endpoint["IPAMConfig"]["IPv4Address"]).map(|it| it.parse()).transpose();
-    Ok((ip.map_err(|why| Refusal::Daemon(format!("Invalid address: {why}")))?, words(&endpoint["Aliases"])))
+    Ok((
+        ip.map_err(|why| Refusal::Daemon(Status::BadRequest, format!("Invalid address: {why}")))?,
+        words(&endpoint["Aliases"]),
+    ))
 }
 
 fn publications(body: &Value, source: &Source<'_>) -> Result<Vec<(u16, u16)>, Refusal> {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::super::daemon::id_of;
 use super::super::request::Position;
-use super::super::{REPLY_TIME, Refusal};
+use super::super::{REPLY_TIME, Refusal, Status};
 use super::connection::{Call, Exec, Response, head, header};
 use super::creation::{check, process};
 use super::descriptions::timestamp;
@@ -22,6 +22,7 @@ impl Context<'_> {
         let [since_ns, until_ns] = ["since", "until"].map(|it| call.parameter(it).and_then(nanoseconds));
         if !streams.iter().any(|it| call.flag(it)) && !attaches {
             return Err(Refusal::Daemon(
+                Status::BadRequest,
                 "Invalid parameters: you must choose at least one stream".to_owned(),
             ));
         } else if attaches {
@@ -83,7 +84,10 @@ impl Context<'_> {
         let (number, body, client) = (self.cluster().find_exec(id)?, call.json()?, call.client);
         let exec = self.cluster().clients.execs[number].clone();
         if exec.has_started {
-            return Err(Refusal::Daemon(format!("Conflict: exec command {id} has already run")));
+            return Err(Refusal::Daemon(
+                Status::Conflict,
+                format!("Conflict: exec command {id} has already run"),
+            ));
         }
         self.cluster().admit_exec(exec.place)?;
         self.cluster().clients.execs[number].has_started = true;
@@ -138,7 +142,7 @@ impl Cluster<'_> {
         )?;
         let process = process(self.docker.containers[place].id.clone(), &body);
         if process.words.len() < 2 {
-            return Err(Refusal::Daemon("No command specified".to_owned()));
+            return Err(Refusal::Daemon(Status::BadRequest, "No command specified".to_owned()));
         }
         self.check_process(place, &process)?;
         self.admit_exec(place)?;
@@ -178,7 +182,7 @@ impl Cluster<'_> {
 
     fn find_exec(&self, id: &str) -> Result<usize, Refusal> {
         let number = self.clients.execs.iter().rposition(|it| it.id == id);
-        number.ok_or_else(|| Refusal::Daemon(format!("No such exec instance: {id}")))
+        number.ok_or_else(|| Refusal::Daemon(Status::NotFound, format!("No such exec instance: {id}")))
     }
 
     /// The new lines of a container in their order, each with its time and its stream. `pieces` counts those

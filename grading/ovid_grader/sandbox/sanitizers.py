@@ -1,6 +1,6 @@
 """Finds the reports of Go's race detector and of the sanitizers in the servers' outputs.
 
-`sanitizers.rs` in the crate `maelstrom` follows the same rules.
+`sanitizers.rs` in the crate `checkers` follows the same rules.
 """
 
 from __future__ import annotations

@@ -38,12 +38,15 @@ fn a_binary_message_keeps_its_size() {
 
 /// In quadratic time each of these would take minutes.
 #[test]
-fn the_time_is_linear() {
+fn a_secret_is_hidden_after_any_number_of_unfinished_forms() {
+    // A search that began again at each of these would take hours.
+    let is_hidden =
+        |start: String, source| !hide(&format!("{start}\n\npassword=hunter22"), source).contains("hunter22");
     for piece in ["token=1,", "<token>", "a://b:", "password ", " ", "'", "bearer a.", "pass=[", "token:"] {
-        hide(&piece.repeat(100_000), Source::Message);
+        assert!(is_hidden(piece.repeat(100_000), Source::Message), "{piece}");
     }
     for piece in ["pass='\n", "curl \\\n", "-----BEGIN PRIVATE KEY-----\n"] {
-        hide(&piece.repeat(30_000), Source::Output);
+        assert!(is_hidden(piece.repeat(30_000), Source::Output), "{piece}");
     }
 }
 

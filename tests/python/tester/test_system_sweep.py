@@ -139,6 +139,25 @@ call(open("log").read()), call("list")"""
         self.write('kill", "power-loss', worker, "assert len(set(stored())) <= 1")
         self.assertIn("with unsynced writes from before a kill", self.fails())
 
+    def test_a_power_loss_falls_into_a_fallback_during_the_pause_of_another_server(self):
+        # If the copy does not answer, the worker keeps the order on its own disk, but confirms it too early.
+        worker = """log = open("log", "a", 1)
+os.fsync(os.open(".", 0))
+if "begun" not in stored():
+    call("begun")
+    try: call("ping", "copy"), call("order", "copy"), call("confirmed")
+    except OSError: print("order", file=log); call("confirmed"); os.fsync(log)
+if open("log").read(): call("order")"""
+        check = "time.sleep(9)\nassert 'confirmed' not in stored() or 'order' in stored() + stored('copy')"
+        self.write("power-loss", worker, check)
+        copy = 'name = "copy"\nrun = "python3 -S store.py"\nfaults = ["pause"]\n[[servers]]\nname = "store"'
+        self.edit("system.toml", 'names = ["store", "copy"]', copy)
+        self.edit("system.toml", "longest-fault = 1\ntime-limit = 1", "longest-fault = 3\ntime-limit = 4")
+        shown = self.report("--shrink-limit=0", status=1)["shown"]
+        self.check_replay(shown)
+        self.assertRegex(shown["faults"][0], "0: pause copy")
+        self.assertRegex(shown["faults"][1], "0: power-loss worker.*`sync log`, during a pause")
+
     def test_a_reset_loses_a_reply_of_a_server_that_has_no_faults(self):
         worker = """while True:
     try: call("charge"); break
@@ -231,3 +250,23 @@ class RareWork(InFolder):
         hurried, rested = self.report(*SEARCH, "--crash-points", 0, status=0)["seeds"]
         self.assertGreater(rested["bytes_from_servers"], 2 * hurried["bytes_from_servers"] + 40)
         self.assertGreater(rested["faults_hit"]["kill"], 3)
+
+
+class LongLoads(InFolder):
+    def test_faults_last_as_long_as_a_command_unless_the_file_limits_them(self):
+        load = "time.sleep(60)\nfor number in range(20): call(str(number)), time.sleep(1)"
+        self.put("store.py", STORE)
+        self.put("load.py", CALLS + load)
+        servers = '[servers]\nname = "store"\nrun = "python3 -S store.py"\n[test]\nonce = "python3 -S load.py"'
+        self.put("system.toml", f'faults = ["kill"]\n{servers}')
+        shown = self.report("--seeds=3", "--shrink-limit=0", status=1)["shown"]
+        self.check_replay(shown)
+        self.put("system.toml", f'faults = ["kill"]\ntime-limit = 5\nlongest-fault = 5\n{servers}')
+        self.ovid("--seeds=3", status=0)
+
+    def test_a_command_that_needs_the_end_of_the_faults_gets_it(self):
+        self.put("store.py", STORE)
+        servers = '[servers]\nname = "store"\nrun = "python3 -S store.py"\n[test]\nonce = "sleep 45"\ntimeout = 30'
+        self.put("system.toml", f'faults = ["pause"]\n{servers}\ncheck = "python3 -S check.py"')
+        self.put("check.py", f"{CALLS}stored()")
+        self.ovid("--seeds=2", status=0)

@@ -98,8 +98,10 @@ pub struct Cluster<'a> {
     calm_until: Time,
     /// The faults that are due and whose effects have not ended, with their numbers.
     active_faults: Vec<(u64, Kind)>,
-    /// The number of those that have begun.
-    faults_in_effect: usize,
+    /// The kinds of those that have begun. No two are equal.
+    faults_in_effect: Vec<Kind>,
+    /// The long ones among them, with their ends.
+    long_faults: Vec<(Kind, Time)>,
     /// The time, the host and the receivers of the last watched step.
     last_messages: (Time, u32, Vec<u32>),
     /// The links that each partition cuts.
@@ -262,7 +264,8 @@ impl<'a> Cluster<'a> {
             tracks_all_writes: false,
             calm_until: Time::ZERO,
             active_faults: Vec::new(),
-            faults_in_effect: 0,
+            faults_in_effect: Vec::new(),
+            long_faults: Vec::new(),
             last_messages: Default::default(),
             cuts: SortedMap::new(),
             control_requests: VecDeque::new(),

@@ -1,4 +1,4 @@
-//! One fault, as plain data.
+//! One fault, as plain data. It does not say when it begins.
 
 use std::time::Duration;
 
@@ -12,11 +12,6 @@ use crate::blueprint::{Blueprint, Kind};
 pub struct Fault {
     pub number: u64,
     pub kind: Kind,
-    /// From the start of the load. Clocks are skewed before the servers start.
-    pub at_us: u64,
-    /// It may begin up to this much earlier, at a rare moment. Only then can one that is
-    /// due after the time limit begin at all.
-    pub gap_us: u64,
     pub duration_us: u64,
     /// Whether it lasts for its whole duration even after the time limit.
     pub is_long: bool,
@@ -29,19 +24,25 @@ pub struct Fault {
     pub amounts_ms: Vec<i64>,
     /// The share of the datagrams that it drops or duplicates.
     pub percent: u8,
-    /// A crash waits until its first victim has sent messages or used its disk this many times.
-    pub after: u64,
-    /// If set, only uses of the disk count, and the crash follows this much later. It then falls between the
-    /// steps of rare work, such as taking a snapshot.
-    pub after_disk_us: Option<u64>,
     /// The last so many messages of a victim's step count as not sent yet, if the fault begins
     /// right after that step. A crash loses them, and a pause delays them.
     pub withheld: usize,
     /// Whether a power loss takes all unsynced changes, instead of a random part.
     pub takes_all: bool,
+    /// What becomes durable just before a power loss.
+    pub synced: Synced,
+    /// Whether a majority of the servers restarts at once after a crash, and the last victims only later.
+    pub is_staggered: bool,
     /// For the choices that depend on the state of the victim.
     pub seed: u64,
     pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Synced {
+    /// These files of the first victim, by their [numbers](ovid_engine::DiskUse::file).
+    Files(Vec<u64>),
+    Everything,
 }
 
 impl Fault {
@@ -50,8 +51,6 @@ impl Fault {
         Self {
             number: 0,
             kind,
-            at_us: 0,
-            gap_us: 0,
             duration_us: 0,
             is_long: false,
             victims: Vec::new(),
@@ -59,13 +58,17 @@ impl Fault {
             cut: links::Cut::Drop,
             amounts_ms: Vec::new(),
             percent: 0,
-            after: 0,
-            after_disk_us: None,
             withheld: 0,
             takes_all: false,
+            synced: Synced::Files(Vec::new()),
+            is_staggered: false,
             seed: 0,
             text: String::new(),
         }
+    }
+
+    pub fn duration(&self) -> Duration {
+        Duration::from_micros(self.duration_us)
     }
 
     /// `sides` says what a partition separates.

@@ -29,7 +29,7 @@ pub use self::blueprint::{
 pub use self::cluster::{
     CAPTURE, Cluster, Context, Executor, FOREVER, Finished, Hosts, News, POLL_INTERVAL, Pace, Withheld,
 };
-pub use self::fault::{Fault, log_uniform, micros};
+pub use self::fault::{Fault, Synced, log_uniform, micros};
 pub use self::machine::{Machine, TEMPLATES};
 pub use self::observations::{Crashes, Observations};
 pub use self::recovery::Recovery;

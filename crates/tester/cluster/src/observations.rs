@@ -16,6 +16,8 @@ pub struct Observations {
     pub faults: Vec<(u64, Time)>,
     /// The faults that have hit a running program.
     pub hits: Vec<(u64, Kind)>,
+    /// The files of the first victim that were not synced at the last power loss.
+    pub unsynced: Vec<u64>,
     /// How often each action of `ovid-control` or `docker` has had an effect.
     pub controls: SortedMap<String, usize>,
     /// Says how the test itself may have caused a failure, such as by keeping servers from their clients.

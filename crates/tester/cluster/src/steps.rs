@@ -3,6 +3,7 @@
 use ovid_agent::time::Time;
 use ovid_engine::{DiskUse, Position};
 
+use crate::blueprint::Kind;
 use crate::fault::Fault;
 
 /// Something that a host has done, or that was done to it.
@@ -14,9 +15,10 @@ pub struct Step<'a> {
     pub now: Time,
     pub host: u32,
     pub action: Action<'a>,
-    /// Whether a fault may begin whatever it hits: none is in effect, all servers run, and the test allows
-    /// it.
-    pub is_intact: bool,
+    /// Whether a fault may begin whichever host it hits: all servers run, and the test allows it.
+    pub allows_fault: bool,
+    /// The kinds of the faults that are in effect.
+    pub faults: &'a [Kind],
 }
 
 #[derive(Clone, Copy)]

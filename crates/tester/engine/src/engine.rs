@@ -68,6 +68,8 @@ pub struct Engine {
     /// See [`calendar`].
     time_of_day_ns: u64,
     variation: Variation,
+    /// See [`Self::reseed_only`].
+    second_seed: Option<(ovid_stepper::Randomness, u64)>,
     network: Rc<RefCell<Network>>,
     running: SortedMap<u32, Process>,
     /// Hosts with the same place share their files.
@@ -182,6 +184,7 @@ impl Engine {
             now: Time::ZERO,
             time_of_day_ns: calendar::time_of_day_ns(settings.seed),
             variation: Variation::default(),
+            second_seed: None,
             network: Rc::new(RefCell::new(Network::new(settings.seed))),
             running: SortedMap::new(),
             files: SortedMap::new(),
@@ -254,6 +257,7 @@ impl Engine {
         let starts = self.starts.entry(host).or_default();
         *starts += 1;
         program.seed = hash(&(self.settings.seed, host, *starts));
+        program.second_seed = self.second_seed.map(|(kind, seed)| (kind, hash(&(seed, host, *starts))));
         if self.startups.is_some() {
             let turn = (hash(&(self.settings.seed, host)) ^ *starts) % 2;
             program.hash_seed = Some(hash(&("hashes", host, turn)));

@@ -88,7 +88,7 @@ impl Options {
     }
 
     /// The run of a case, before its first input.
-    pub fn new_run(&self, case: &Case, traces_messages: bool) -> Run {
+    pub fn new_run<F>(&self, case: &Case<F>, traces_messages: bool) -> Run {
         let mut settings = self.settings(case.seed);
         settings.time_limit = Duration::from_secs(case.time_limit_s);
         settings.traces_messages &= traces_messages;

@@ -1,22 +1,21 @@
 //! The parameters that tell one run of a subject from another.
 
-use std::any::Any;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use ovid_agent::text::plural;
 use ovid_agent::time::Time;
 use ovid_engine::HoldPoint;
 use serde::{Deserialize, Serialize};
 
-use crate::exact::Exact;
 use crate::machine::Machine;
+use crate::reseed::Reseed;
 
-/// The parameters that differ between the runs of one command.
-#[derive(Clone, Debug)]
-pub struct Case {
+/// Everything that can differ between two runs of one command. `F` is the subject's
+/// [schedule](crate::Subject::Schedule) of faults.
+#[derive(Clone, Debug, Default)]
+pub struct Case<F = ()> {
     pub seed: u64,
     pub time_limit_s: u64,
     pub selection: Selection,
@@ -28,30 +27,8 @@ pub struct Case {
     pub takes_stacks: bool,
     /// The sources of variation that the seed does not choose.
     pub machine: Machine,
-    /// The faults that a sweep has chosen, in the order of time. No planned fault follows them.
-    pub crash_points: Vec<CrashPoint>,
-    pub exact: Exact,
-    /// What replaces the seed's faults and holds in a run around a saved failure. Only the subject reads it.
-    pub steering: Option<Arc<dyn Any + Send + Sync>>,
-}
-
-/// A fault in a gap between two calls. It is written as `NANOSECONDS:FAULT:MILLISECONDS:GAP`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CrashPoint {
-    /// From the start of the load. The fault comes at the first such gap from then on, since shrinking moves
-    /// the gaps.
-    pub at_ns: u64,
-    /// Without one, it is written as a number, and all servers crash after the next step of one of them.
-    pub choice: Option<ChosenFault>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChosenFault {
-    /// Only the subject reads it.
-    pub name: String,
-    pub duration_ms: u32,
-    /// A hash of the gap's name.
-    pub gap: u32,
+    pub reseed: Option<Reseed>,
+    pub schedule: F,
 }
 
 /// What a subject lets a search leave out, beside the holds of threads. A plain suite has neither, and no
@@ -80,40 +57,6 @@ pub struct Numbers(Vec<RangeInclusive<u64>>);
 pub struct Happened {
     pub requests: Vec<(u64, Time)>,
     pub faults: Vec<(u64, Time)>,
-}
-
-impl Case {
-    /// The crash points, unless the selection leaves out their faults.
-    pub fn kept_crash_points(&self) -> &[CrashPoint] {
-        if self.selection.keeps_fault(CHOSEN_CRASH) { &self.crash_points } else { &[] }
-    }
-}
-
-impl FromStr for CrashPoint {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parse = || {
-            let (at_ns, choice) = match text.split(':').collect::<Vec<_>>()[..] {
-                [at_ns] => (at_ns, None),
-                [at_ns, name, duration_ms, gap] => {
-                    let (duration_ms, gap) = (duration_ms.parse().ok()?, u32::from_str_radix(gap, 16).ok()?);
-                    (at_ns, Some(ChosenFault { name: name.to_owned(), duration_ms, gap }))
-                }
-                _ => return None,
-            };
-            Some(Self { at_ns: at_ns.parse().ok()?, choice })
-        };
-        parse().ok_or("expected a point as a failure prints it, such as 1682384000:pause:3000:9f3a12c4")
-    }
-}
-
-impl fmt::Display for CrashPoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.at_ns)?;
-        let Some(ChosenFault { name, duration_ms, gap }) = &self.choice else { return Ok(()) };
-        write!(f, ":{name}:{duration_ms}:{gap:08x}")
-    }
 }
 
 impl Choices {
@@ -198,22 +141,9 @@ impl fmt::Display for Numbers {
     }
 }
 
-/// The number of the faults at crash points. Planned faults count from 1.
-pub const CHOSEN_CRASH: u64 = 0;
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_crash_point_is_read_as_it_is_written() {
-        for text in ["7000", "7000:kill-all:0:00c0ffee"] {
-            assert_eq!(text.parse::<CrashPoint>().unwrap().to_string(), text);
-        }
-        for wrong in ["", "x", "7:kill", "7:kill:-1:0", "7:kill:0:g"] {
-            assert!(wrong.parse::<CrashPoint>().is_err(), "{wrong}");
-        }
-    }
 
     #[test]
     fn numbers_are_merged_into_ranges() {

@@ -13,18 +13,20 @@
 //!
 //! **Invariant.** A run is reported as repeatable only after a second run has produced the same transcript.
 
+mod bisection;
 mod budget;
 mod case;
 mod cause;
-mod exact;
 mod machine;
 mod process;
 mod progress;
 mod recording;
 mod replay;
 mod report;
+mod reseed;
 mod results;
 mod scratch;
+mod seconds;
 mod session;
 mod store;
 mod subject;
@@ -33,10 +35,10 @@ mod visit;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub use self::bisection::{Answer, Edge, bisect};
 pub use self::budget::{Budget, work_of};
-pub use self::case::{CHOSEN_CRASH, Case, Choices, ChosenFault, CrashPoint, Happened, Numbers, Selection};
+pub use self::case::{Case, Choices, Happened, Numbers, Selection};
 pub use self::cause::{Cause, Line, Place};
-pub use self::exact::{Exact, Reseed, exact_seconds, parse_seconds};
 pub use self::machine::{Day, Machine, Scope, Source, TimeOfDay};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
 pub use self::progress::{Pace, is_past, print_costs, progress_bar, real_now};
@@ -47,9 +49,11 @@ pub use self::replay::{RunHash, digest_of_files};
 pub use self::report::{
     End, Report, describe_findings, exit_code, figure_rows, format_statistic, table, verdict_word,
 };
+pub use self::reseed::{Reseed, Reseeded};
 pub use self::results::Results;
 pub use self::scratch::Scratch;
-pub use self::session::experiments::{Answer, Edge, Experiment, Experiments};
+pub use self::seconds::{exact_seconds, parse_seconds};
+pub use self::session::experiments::{Experiment, Experiments};
 pub use self::session::holds::{LeastHolds, Need};
 pub use self::session::measuring::{Measured, Reached};
 pub use self::session::seeds::{Found, Seeds, Shard, Sweep};

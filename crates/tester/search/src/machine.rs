@@ -98,6 +98,11 @@ impl Source {
         (self.row().draw)(tenths[place], scope, &mut Rng::new(hash(&(self.name(), seed))))
     }
 
+    /// The value with one of the source's names.
+    pub fn value_of(self, word: &str) -> u64 {
+        self.parse(word).expect("the source has a value with this name")
+    }
+
     pub fn parse(self, text: &str) -> Result<u64, String> {
         let Row { name, words, number_max, .. } = self.row();
         if self == Self::Time {

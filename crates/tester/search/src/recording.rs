@@ -16,13 +16,14 @@ use ovid_engine::{CallLog, Debugging, Notice};
 use serde_json::{Value, json};
 
 use self::threads::Threads;
+use crate::bisection::Answer;
 use crate::case::{Case, Happened};
 use crate::cause::Cause;
 use crate::report::Report;
 use crate::tape::Tape;
 
-pub struct Recording<E> {
-    pub case: Case,
+pub struct Recording<E, F = ()> {
+    pub case: Case<F>,
     pub tape: Tape,
     /// The nodes' actions that the stepper could not make deterministic, each with a sentence about it.
     notes: Vec<(Notice, String)>,
@@ -48,18 +49,18 @@ pub struct Recording<E> {
     pub threads: Threads,
     pub debugging: Debugging,
     /// Set for the failure that is shown, if experiments have found its cause.
-    pub explanation: Option<Explanation<E>>,
+    pub explanation: Option<Explanation<E, F>>,
 }
 
-pub struct Explanation<E> {
+pub struct Explanation<E, F> {
     pub cause: Cause,
     /// The nearest run that passes.
-    pub passing: Option<Box<Recording<E>>>,
+    pub passing: Option<Box<Recording<E, F>>>,
 }
 
-impl<E> Explanation<E> {
+impl<E, F> Explanation<E, F> {
     /// The cause with the `command` of its passing run.
-    pub fn cause(&self, command: impl FnOnce(&Recording<E>) -> String) -> Cause {
+    pub fn cause(&self, command: impl FnOnce(&Recording<E, F>) -> String) -> Cause {
         Cause { passing: self.passing.as_deref().map(command), ..self.cause.clone() }
     }
 }
@@ -87,10 +88,10 @@ impl Symptom {
     }
 }
 
-impl<E> Recording<E> {
+impl<E, F> Recording<E, F> {
     /// A run that has ended, with the verdict of `report`. The subject then fills in what only it knows.
     pub fn new(
-        case: Case,
+        case: Case<F>,
         tape: Tape,
         notes: Vec<(Notice, String)>,
         evidence: E,
@@ -115,6 +116,15 @@ impl<E> Recording<E> {
             threads: Threads::default(),
             debugging: Debugging::default(),
             explanation: None,
+        }
+    }
+
+    /// Whether it has the failure with this symptom. This is the only definition of *the same failure*.
+    pub fn answer(&self, symptom: Option<&Symptom>) -> Answer {
+        match self.validity {
+            Validity::Valid => Answer::Passes,
+            Validity::Invalid if self.symptom.as_ref() == symptom => Answer::SameFailure,
+            _ => Answer::FailsOtherwise,
         }
     }
 
@@ -191,7 +201,7 @@ impl<E> Recording<E> {
     }
 }
 
-impl<E> Drop for Recording<E> {
+impl<E, F> Drop for Recording<E, F> {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.folder);
     }

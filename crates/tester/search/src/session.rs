@@ -32,7 +32,6 @@ use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use self::measuring::{Measured, Measurement};
 use crate::budget::Budget;
 use crate::case::{Case, Selection};
-use crate::exact::Exact;
 use crate::lock;
 use crate::machine::Machine;
 use crate::progress::{Pace, ProgressLog, progress_bar};
@@ -42,7 +41,7 @@ use crate::subject::{Subject, Trial};
 use crate::visit::{Agent, Visit};
 
 /// A finished run of the subject `S`.
-pub type Recorded<S> = Recording<<S as Subject>::Evidence>;
+pub type Recorded<S> = Recording<<S as Subject>::Evidence, <S as Subject>::Schedule>;
 
 /// What the flags of a command say about all its runs.
 #[derive(Clone, Debug, Default)]
@@ -134,7 +133,7 @@ impl<'a, S: Subject> Session<'a, S> {
     }
 
     /// The case of a seed, with the other parameters from the settings.
-    pub fn case(&self, seed: u64) -> Case {
+    pub fn case(&self, seed: u64) -> Case<S::Schedule> {
         Case {
             seed,
             time_limit_s: self.settings.time_limit_s,
@@ -143,9 +142,8 @@ impl<'a, S: Subject> Session<'a, S> {
             hold_point: self.settings.hold_point,
             takes_stacks: false,
             machine: self.settings.machine,
-            crash_points: Vec::new(),
-            exact: Exact::default(),
-            steering: None,
+            reseed: None,
+            schedule: S::Schedule::default(),
         }
     }
 
@@ -153,7 +151,7 @@ impl<'a, S: Subject> Session<'a, S> {
     pub fn first_of(
         &self,
         count: usize,
-        case: impl Fn(usize) -> Case + Sync,
+        case: impl Fn(usize) -> Case<S::Schedule> + Sync,
         is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
         bar: &ProgressBar,
     ) -> anyhow::Result<Option<(usize, Recorded<S>)>> {
@@ -182,7 +180,7 @@ impl<'a, S: Subject> Session<'a, S> {
         &self,
         budget: &mut Budget,
         count: usize,
-        case: impl Fn(usize) -> Case + Sync,
+        case: impl Fn(usize) -> Case<S::Schedule> + Sync,
         is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
         bar: &ProgressBar,
     ) -> anyhow::Result<(usize, Option<Recorded<S>>)> {
@@ -215,7 +213,7 @@ impl<'a, S: Subject> Session<'a, S> {
     }
 
     /// Runs a case once more from its start, unless the user has interrupted the command.
-    pub fn repeat(&self, case: &Case) -> anyhow::Result<Option<Recorded<S>>> {
+    pub fn repeat(&self, case: &Case<S::Schedule>) -> anyhow::Result<Option<Recorded<S>>> {
         if self.is_stopped() {
             return Ok(None);
         }
@@ -224,7 +222,7 @@ impl<'a, S: Subject> Session<'a, S> {
     }
 
     /// Runs a case once more with a log of system calls. Returns `None` if that run does not finish.
-    pub fn repeat_with_log(&self, case: &Case) -> anyhow::Result<Option<Recorded<S>>> {
+    pub fn repeat_with_log(&self, case: &Case<S::Schedule>) -> anyhow::Result<Option<Recorded<S>>> {
         if self.is_stopped() {
             return Ok(None);
         }
@@ -234,13 +232,13 @@ impl<'a, S: Subject> Session<'a, S> {
     }
 
     /// Runs a case from its start.
-    pub fn run_once(&self, case: &Case) -> anyhow::Result<Recorded<S>> {
+    pub fn run_once(&self, case: &Case<S::Schedule>) -> anyhow::Result<Recorded<S>> {
         let bar = progress_bar("running the seed", 1, case.time_limit_s);
         self.workers.install(|| self.record(case, Mode::FromStart, &bar, || true))
     }
 
     /// Runs a case twice in parallel. If the verdicts differ, the worse run comes first.
-    pub fn run_twice(&self, case: &Case) -> anyhow::Result<(Recorded<S>, Option<Recorded<S>>)> {
+    pub fn run_twice(&self, case: &Case<S::Schedule>) -> anyhow::Result<(Recorded<S>, Option<Recorded<S>>)> {
         let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
         let runs = Mutex::new([None, None]);
         self.in_parallel(&AtomicUsize::new(2), |place| {
@@ -278,7 +276,7 @@ impl<'a, S: Subject> Session<'a, S> {
 
     fn record(
         &self,
-        case: &Case,
+        case: &Case<S::Schedule>,
         mode: Mode<'_>,
         bar: &ProgressBar,
         is_needed: impl Fn() -> bool,

@@ -19,27 +19,29 @@ use crate::report::Report;
 pub trait Subject: Sync {
     /// What it knows about a run beyond the [`Recording`].
     type Evidence: Send + Sync;
+    /// How a case's faults differ from those that its seed plans. The default is that they do not.
+    type Schedule: Clone + Default + Send + Sync;
 
     fn choices(&self) -> Choices;
 
     /// Judges a recorded run again, for people.
-    fn report(&self, recording: &Recording<Self::Evidence>) -> Report;
+    fn report(&self, recording: &Recording<Self::Evidence, Self::Schedule>) -> Report;
 
     /// Executes the trial. `goes_on` gets the time, and the time since the start of the load, and can
     /// abandon the run.
     fn record(
         &self,
-        trial: Trial<'_>,
+        trial: Trial<'_, Self::Schedule>,
         goes_on: &mut dyn FnMut(Time, Duration) -> bool,
-    ) -> anyhow::Result<Recording<Self::Evidence>>;
+    ) -> anyhow::Result<Recording<Self::Evidence, Self::Schedule>>;
 
     /// Drops what the calling thread has kept from its runs.
     fn forget(&self) {}
 }
 
 /// One execution of a case.
-pub struct Trial<'a> {
-    pub case: Case,
+pub struct Trial<'a, F = ()> {
+    pub case: Case<F>,
     /// A folder for its files, which does not exist yet.
     pub folder: &'a Path,
     /// Set when the user has interrupted the command.
@@ -54,7 +56,7 @@ pub struct Trial<'a> {
     pub pace: Option<Pace>,
 }
 
-impl Trial<'_> {
+impl<F> Trial<'_, F> {
     /// Call this on a new engine, before any program starts.
     pub fn prepare(&self, engine: &mut Engine) -> anyhow::Result<()> {
         if let Some((host, debugger)) = self.agent {

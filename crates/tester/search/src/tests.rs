@@ -8,6 +8,9 @@ use ovid_checkers::history::Validity;
 
 use super::*;
 
+/// Its schedule only says whether the sweep has made it.
+type Case = super::Case<bool>;
+
 /// It sends ten requests in as many seconds, with two faults.
 struct Model {
     choices: Choices,
@@ -17,20 +20,21 @@ struct Model {
 
 impl Subject for Model {
     type Evidence = ();
+    type Schedule = bool;
 
     fn choices(&self) -> Choices {
         self.choices
     }
 
-    fn report(&self, recording: &Recording<()>) -> Report {
+    fn report(&self, recording: &Recording<(), bool>) -> Report {
         report(&recording.case, &recording.tape)
     }
 
     fn record(
         &self,
-        trial: Trial<'_>,
+        trial: Trial<'_, bool>,
         _: &mut dyn FnMut(Time, Duration) -> bool,
-    ) -> anyhow::Result<Recording<()>> {
+    ) -> anyhow::Result<Recording<(), bool>> {
         let (case, mut tape) = (trial.case, Tape::default());
         lock(&self.cases).push(case.clone());
         tape.push(Time::ZERO, Entry::Observed(format!("{case:?}")));
@@ -73,12 +77,11 @@ fn with_session<T>(
 fn search(seeds: Seeds, continues: bool, fails: fn(&Case) -> bool) -> (Vec<(u64, bool)>, u64, Vec<usize>) {
     let [one, several] = [1, 4].map(|jobs| {
         with_session(jobs, Choices::ALL, fails, |session| {
-            let summary = |run: &Recording<()>| (run.case.seed, run.validity == Validity::Valid);
+            let summary = |run: &Recording<(), bool>| (run.case.seed, run.validity == Validity::Valid);
             let mut turns = Vec::new();
             let mut sweep = |passed: &mut [_], _| {
                 turns.push(passed.len());
-                let crash_points = vec![CrashPoint { at_ns: passed.len() as u64, choice: None }];
-                let run = session.run_once(&Case { crash_points, ..session.case(1) })?;
+                let run = session.run_once(&Case { schedule: true, ..session.case(1) })?;
                 Ok(Some(run).filter(|it| it.validity != Validity::Valid))
             };
             let found = session.search(&seeds, summary, |_| continues, Some(&mut sweep)).unwrap();
@@ -126,7 +129,7 @@ fn the_sweep_has_a_turn_after_each_block_of_seeds() {
 
 #[test]
 fn a_failure_of_the_sweep_stands_for_its_seed_in_every_shard() {
-    let fails = |case: &Case| !case.crash_points.is_empty();
+    let fails = |case: &Case| case.schedule;
     assert_eq!(search(Seeds::new(1, 9), false, fails), (vec![(1, false), (2, true), (3, true)], 1, vec![3]));
     let seeds = Seeds { shard: "2/2".parse().unwrap(), ..Seeds::new(1, 4) };
     assert_eq!(search(seeds, false, fails).0, [(2, true), (4, true), (1, false)]);
@@ -134,7 +137,7 @@ fn a_failure_of_the_sweep_stands_for_its_seed_in_every_shard() {
 
 #[test]
 fn a_search_that_continues_counts_every_failure_and_shows_the_first() {
-    let found = search(Seeds::new(1, 5), true, |case| case.seed == 4 || !case.crash_points.is_empty());
+    let found = search(Seeds::new(1, 5), true, |case| case.seed == 4 || case.schedule);
     assert_eq!(found, (vec![(1, false), (2, true), (3, true), (4, false), (5, true)], 1, vec![3]));
 }
 
@@ -190,18 +193,19 @@ fn a_budget_counts_the_work_that_one_thread_would_do() {
 }
 
 #[test]
-fn a_bisection_finds_an_edge_in_either_direction_within_its_budget() {
-    let fails = |case: &Case| (40..=70).contains(&case.seed);
-    with_session(2, Choices::ALL, fails, |session| {
-        let failed = session.run_once(&session.case(50)).unwrap();
-        let bisect = |beyond, runs_max| {
-            let mut experiments = session.experiments(&failed).within(runs_max);
-            let edge = experiments.bisect((50, beyond), |seed| session.case(seed)).unwrap();
+fn experiments_end_with_their_budget_and_say_so() {
+    with_session(
+        2,
+        Choices::ALL,
+        |case| case.seed > 1,
+        |session| {
+            let failed = session.run_once(&session.case(2)).unwrap();
+            let mut experiments = session.experiments(&failed).within(2);
+            let answers =
+                [3, 1, 4].map(|seed| experiments.run(&session.case(seed)).unwrap().map(|it| it.answer));
+            assert_eq!(answers, [Some(Answer::SameFailure), Some(Answer::Passes), None]);
             let cause = experiments.conclude(Cause::default(), None).cause;
-            (edge.fails, edge.beyond, edge.other.map(|it| it.answer), cause.runs, cause.is_cut_short)
-        };
-        assert_eq!(bisect(0, 9), (40, 39, Some(Answer::Passes), 6, false));
-        assert_eq!(bisect(100, 9), (70, 71, Some(Answer::Passes), 6, false));
-        assert_eq!(bisect(100, 2), (62, 75, Some(Answer::Passes), 2, true));
-    });
+            assert_eq!((cause.runs, cause.is_cut_short), (2, true));
+        },
+    );
 }

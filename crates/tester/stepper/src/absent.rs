@@ -198,6 +198,11 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn reseed_only(&mut self, _: crate::Randomness, _: u64) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn terminate(&mut self) {
         match self.0 {}
     }

@@ -104,7 +104,7 @@ pub use self::linux::{
 pub use self::session::without_session;
 pub use self::strategy::Strategy;
 pub use self::user_limits::UserLimits;
-pub use self::variation::{Ports, Seconds, Variation};
+pub use self::variation::{Ports, Randomness, Seconds, Variation};
 pub use self::work::Work;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
@@ -122,6 +122,8 @@ pub struct Program {
     pub folder: PathBuf,
     /// Determines random numbers and thread scheduling.
     pub seed: u64,
+    /// If set, another seed determines one of the two.
+    pub second_seed: Option<(Randomness, u64)>,
     /// If set, it determines Python's hashes of strings instead. Processes can share a snapshot of their
     /// start only if they have the same; see [`StartupCache`].
     pub hash_seed: Option<u64>,
@@ -182,6 +184,7 @@ impl Program {
             arguments: Vec::new(),
             folder: folder.into(),
             seed,
+            second_seed: None,
             hash_seed: None,
             pid: 1000,
             epoch_ns: EPOCH_NS,
@@ -442,7 +445,6 @@ pub struct Step {
 
 /// A change to a file that is about to happen, or a sync that has begun.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskUse {
     /// `write`, `truncate`, `sync`, `rename`, `delete` or `change`.
     pub verb: &'static str,

@@ -110,6 +110,14 @@ impl Stepper {
         });
     }
 
+    /// Makes only one kind of its further choices follow another seed.
+    pub fn reseed_only(&mut self, randomness: crate::Randomness, seed: u64) {
+        self.input(move |stepper| match randomness {
+            crate::Randomness::Bytes => stepper.kernel.entropy.0.set(seed),
+            crate::Randomness::Turns => stepper.kernel.shared.schedule.0.set(seed),
+        });
+    }
+
     /// Sets the calendar this far ahead of the true time. Monotonic clocks, and waits that have begun, are
     /// not affected.
     pub fn set_calendar_offset(&mut self, offset_ns: i64) {

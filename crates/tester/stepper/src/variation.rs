@@ -45,3 +45,12 @@ pub enum Ports {
     /// The same, but `bind` often gets a port again that has just been released.
     Reused,
 }
+
+/// One of the two kinds of random choices that a program's seed makes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Randomness {
+    /// What the program reads from the kernel's and the CPU's sources of random bytes.
+    Bytes,
+    /// The order in which its threads take turns, and the durations of its waits and syncs.
+    Turns,
+}

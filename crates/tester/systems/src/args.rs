@@ -1,6 +1,7 @@
 //! The command line of `ovid test`.
 
 pub(crate) mod saved;
+pub(crate) mod secrets;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -11,14 +12,15 @@ use clap::Args;
 use clap::builder::ArgPredicate;
 use ovid_cluster::{Kind, NodeFiles, Room, SECONDS_MAX};
 use ovid_search::{
-    CrashPoint, DebugArgs, Machine, Measured, Numbers, Reseed, RunHash, Seeds, Selection, Settings, Shard,
+    DebugArgs, Machine, Measured, Numbers, Reseed, RunHash, Seeds, Selection, Settings, Shard,
 };
 use ovid_shell::{self as shell, quoted};
 
 use self::saved::SavedArgs;
-use crate::date;
+use crate::file::date;
 use crate::file::{Permissions, System, implied};
-use crate::shot::Shot;
+use crate::schedule::crash_point::CrashPoint;
+use crate::schedule::gap_faults::GapFault;
 
 #[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -169,8 +171,9 @@ pub struct SystemArgs {
     #[arg(long, requires = "seed", conflicts_with_all = ["seeds", "crash_point", "shrink_limit"])]
     #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) fault: Vec<String>,
-    /// From this virtual time on, let another seed choose the schedule
-    #[arg(long, value_name = "SECONDS:SEED", requires = "seed", conflicts_with_all = ["seeds", "shrink_limit"])]
+    /// Let another seed make the choices from this virtual time on, such as 1.5:2, or only those of one kind:
+    /// random:2 for random bytes, turns:2 for the order of threads, holds:2 for their holds
+    #[arg(long, value_name = "CHOICES:SEED", requires = "seed", conflicts_with_all = ["seeds", "shrink_limit"])]
     #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) reseed: Option<Reseed>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
@@ -301,7 +304,7 @@ impl SystemArgs {
             && (self.seed_count() > 1 || self.saved.path.is_some())
             && self.only_faults.is_none()
             && !self.syscall_log
-            && !Shot::all(&system).is_empty();
+            && !GapFault::all(&system).is_empty();
         if !self.lab_files.is_empty() {
             system.test.watch_imports(&self.lab_files);
         }

@@ -2,15 +2,20 @@
 
 mod command;
 mod containers;
+pub(crate) mod date;
+pub(crate) mod document;
+pub(crate) mod example;
 mod fault_kinds;
 mod fleet;
 pub(crate) mod implied;
 mod layout;
 mod lines;
 mod machine;
+pub(crate) mod outline;
 mod server;
 mod services;
 mod suite;
+pub(crate) mod template;
 mod test;
 mod testcontainers;
 mod workload;
@@ -37,15 +42,16 @@ use ovid_search::{Choices, LONGEST_HOLD};
 use ovid_shell::Command;
 use ovid_trace::redaction::Redaction;
 
+use self::document::{Item, Mistake, Table};
 use self::fleet::Fleet;
 use self::machine::Machines;
 pub(crate) use self::services::Permissions;
 use self::test::Finder;
 pub(crate) use self::test::{CHECKS, Driver, Role, Test};
-use crate::document::{self, Item, Mistake, Table};
 
 /// A cluster with its load and its faults, with all placeholders filled in.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent settings")]
 pub(crate) struct System {
     cluster: Blueprint,
     /// Runs once on a host of its own, when all servers are ready.
@@ -58,6 +64,8 @@ pub(crate) struct System {
     pub(crate) request_timeout: Option<Duration>,
     /// How long faults are injected, unless a flag says otherwise.
     pub(crate) time_limit_s: u64,
+    /// Whether that is only a bound, because the faults last as long as the suites and `once` commands do.
+    pub(crate) follows_suites: bool,
     /// The usual duration of a fault, and the mean time until the next one of its kind.
     pub(crate) fault_interval: Duration,
     longest_hold: Option<Duration>,
@@ -70,11 +78,11 @@ pub(crate) struct System {
     pub(crate) machines: Machines,
     /// Set once a run has asked for a power loss for which it was not prepared.
     pub(crate) needs_tracking: AtomicBool,
-    /// Whether the runs of a search list their gaps, for a [sweep](crate::sweep).
+    /// Whether the runs of a search list their gaps, for a [sweep](crate::search::sweep).
     pub(crate) is_swept: bool,
     /// A hash of the file.
     pub(crate) digest: u64,
-    /// For all that is printed or written about it. See [`crate::secrets`].
+    /// For all that is printed or written about it. See [`crate::args::secrets`].
     pub(crate) redaction: Redaction,
 }
 
@@ -177,6 +185,11 @@ impl System {
         Choices { requests: has_load && !is_whole_test, faults: !self.faults().is_empty() }
     }
 
+    /// About how long the load of a run with this time limit lasts.
+    pub(crate) fn usual_load_s(&self, time_limit_s: u64) -> u64 {
+        if self.follows_suites { time_limit_s.min(USUAL_TIME_LIMIT_S) } else { time_limit_s }
+    }
+
     /// Whether the whole load of a seed is over when its suites have ended.
     pub(crate) fn has_only_suites(&self, seed: u64) -> bool {
         let drivers = self.test.drivers(seed);
@@ -253,7 +266,8 @@ impl System {
             test_faults,
             workload,
             request_timeout: seconds(&top, "request-timeout", TIMEOUTS)?,
-            time_limit_s: number("time-limit", 1..=SECONDS_MAX, 20)?,
+            time_limit_s: number("time-limit", 1..=SECONDS_MAX, USUAL_TIME_LIMIT_S)?,
+            follows_suites: false,
             fault_interval,
             longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
             longest_start: seconds(&top, "longest-start", 0.0..=60.0)?.unwrap_or(Duration::from_secs(3)),
@@ -264,7 +278,18 @@ impl System {
             is_swept: false,
             redaction: Redaction::default(),
         };
-        system.check_faults(&top).map(|()| system)
+        system.check_faults(&top).map(|()| system.with_faults_during_suites(&top))
+    }
+
+    /// Otherwise the late tests of a long suite would meet no fault.
+    fn with_faults_during_suites(mut self, top: &Table<'_>) -> Self {
+        let has_suite =
+            self.test.drives_suite() || !self.test.with(&[Role::Once, Role::Singleton]).is_empty();
+        let has_faults = self.faults().iter().any(|&kind| kind != Kind::ClockSkew);
+        if has_suite && has_faults && top.get("time-limit").is_none() {
+            (self.follows_suites, self.time_limit_s) = (true, SUITES_TIME_LIMIT_S);
+        }
+        self
     }
 
     fn check_faults(&self, top: &Table<'_>) -> Result<(), Mistake> {
@@ -341,6 +366,9 @@ fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     })
 }
 
+pub(crate) const USUAL_TIME_LIMIT_S: u64 = 20;
+/// Each run plans its faults up to this time, although a suite ends them far earlier.
+const SUITES_TIME_LIMIT_S: u64 = 3600;
 const KEYS: [&str; 22] = [
     "faults",
     "client",

@@ -1,8 +1,13 @@
 //! The outcome of all seeds: on the terminal, as [`json`] and as the [`cases`] of `JUnit` XML. The JSON
-//! reports of shards can be merged.
+//! reports of shards can be merged. The run that is shown gets a folder of [`results`], and the seeds a report
+//! of their [`coverage`]. Until then, [`notices`] name the tests that have failed.
 
 mod cases;
+pub(crate) mod coverage;
 mod json;
+mod junit;
+pub(crate) mod notices;
+pub(crate) mod results;
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -23,18 +28,18 @@ use ovid_trace::redaction::{Format, Redaction};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use self::coverage::Reach;
+use self::junit::Status;
+use self::results::Shown;
 use crate::args::SystemArgs;
-use crate::coverage::Reach;
-use crate::evidence::{Evidence, Gap};
+use crate::args::secrets;
+use crate::explanation::constant_failures::ConstantFailures;
+use crate::explanation::ranking::Ranking;
 use crate::file::System;
-use crate::junit::{self, Status};
-use crate::ranking::Ranking;
-use crate::results::Shown;
 use crate::run::Recording;
-use crate::saved::Check;
-use crate::secrets;
-use crate::steady::Steady;
-use crate::sweep::{Lead, Tally};
+use crate::run::evidence::{Evidence, Shortfall};
+use crate::search::saved::Check;
+use crate::search::sweep::{PassedRun, Tally};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Outcome {
@@ -48,8 +53,8 @@ pub(crate) struct Outcome {
     summaries: Vec<Summary>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     saved: Vec<Check>,
-    #[serde(default, rename = "not_flaky", skip_serializing_if = "Steady::is_empty")]
-    pub(crate) steady: Steady,
+    #[serde(default, rename = "not_flaky", skip_serializing_if = "ConstantFailures::is_empty")]
+    pub(crate) steady: ConstantFailures,
     #[serde(default, skip_serializing_if = "Ranking::is_empty")]
     pub(crate) ranking: Ranking,
     #[serde(default, skip_serializing_if = "Tally::is_empty")]
@@ -103,7 +108,7 @@ pub(crate) struct Summary {
     pub(crate) tests: PackedTests,
     /// Until the sweep has taken it.
     #[serde(skip)]
-    pub(crate) lead: Option<Lead>,
+    pub(crate) passed: Option<PassedRun>,
     /// Without its tests.
     #[serde(flatten)]
     pub(crate) evidence: Evidence,
@@ -121,8 +126,8 @@ impl Summary {
             seed: run.case.seed,
             valid: run.validity,
             hash: format!("{:016x}", run.hash),
-            replay: (!has_passed).then(|| crate::replay::of(args, system, run)),
-            flags: if has_passed { Vec::new() } else { crate::replay::flags(system, &run.case) },
+            replay: (!has_passed).then(|| crate::run::replay::of(args, system, run)),
+            flags: if has_passed { Vec::new() } else { crate::run::replay::flags(system, &run.case) },
             virtual_seconds: run.seconds(),
             requests: run.happened.requests.len(),
             faults: run.happened.faults.len(),
@@ -130,7 +135,7 @@ impl Summary {
             sanitizers: evidence.sanitizers.text(),
             has_violation: evidence.sanitizers.is_failure() || evidence.has_false_assertion,
             tests,
-            lead: (system.is_swept && has_passed).then(|| Lead::of(run)),
+            passed: (system.is_swept && has_passed).then(|| PassedRun::of(run)),
             evidence,
         }
     }
@@ -211,7 +216,7 @@ impl Outcome {
     ) -> Self {
         let lacks_faults = !plan.faults.is_empty() && !summaries.iter().any(Summary::has_faults);
         let needs_datagrams = system.faults().iter().all(|kind| kind.hits_datagrams());
-        let lack = if needs_datagrams { Gap::NoDatagram } else { Gap::NoFault };
+        let lack = if needs_datagrams { Shortfall::NoDatagram } else { Shortfall::NoFault };
         for summary in summaries.iter_mut().filter(|summary| summary.valid == Validity::Valid) {
             let gap = &mut summary.evidence.gap;
             *gap = gap.take().or(lacks_faults.then(|| lack.clone()));
@@ -226,7 +231,7 @@ impl Outcome {
             choices: system.choices(),
             summaries,
             saved,
-            steady: Steady::default(),
+            steady: ConstantFailures::default(),
             ranking: Ranking::default(),
             sweep,
             shown: None,
@@ -279,7 +284,11 @@ impl Outcome {
         ensure!(missing.is_empty(), "these of the {} shards are missing: {numbers}", all.shard.count);
         if all.summaries.iter().any(Summary::has_faults) {
             for summary in &mut all.summaries {
-                if summary.evidence.gap.take_if(|gap| matches!(gap, Gap::NoFault | Gap::NoDatagram)).is_some()
+                if summary
+                    .evidence
+                    .gap
+                    .take_if(|gap| matches!(gap, Shortfall::NoFault | Shortfall::NoDatagram))
+                    .is_some()
                 {
                     summary.valid = Validity::Valid;
                 }
@@ -307,7 +316,7 @@ impl Outcome {
 
     /// The first gap of each kind, and those of the properties.
     pub(crate) fn gaps(&self) -> Vec<String> {
-        let mut gaps: Vec<&Gap> = Vec::new();
+        let mut gaps: Vec<&Shortfall> = Vec::new();
         for gap in self.summaries.iter().filter_map(|summary| summary.evidence.gap.as_ref()) {
             gaps.extend(gaps.iter().all(|other| discriminant(*other) != discriminant(gap)).then_some(gap));
         }
@@ -563,6 +572,7 @@ impl Outcome {
             (starts > 0 && self.summaries.len() > 1).then(|| ("starts of the cluster", starts.to_string())),
         );
         rows.extend((!self.sweep.is_empty()).then(|| ("gaps between calls tried", self.sweep.summary())));
+        rows.extend(self.sweep.summary_of_overlapping().map(|text| ("gaps tried during a fault", text)));
         let restarts = all().map(|it| it.restarts).sum::<usize>();
         rows.extend((restarts > 0).then(|| ("restarts after an exit", restarts.to_string())));
         let allowed = all().map(|it| it.allowed_failures).sum::<usize>();

@@ -1,19 +1,23 @@
 //! One run of a system, which is the search's [`Subject`].
 //!
-//! A run gets its cluster by [`reuse`], and goes through its [`stages`]. The tasks of a [`Tester`] [`boot`]
-//! the system, choose the moments for the [`injection`] of faults, and run the test's [`commands`] and its
-//! [`suite`], within their [`timeouts`], and confirm its [`recovery`] from the servers' [`answers`]. Only a
-//! system with clients also has a [`workload`]. The [`verdict`] is the same for all, and may need
-//! [`control_runs`].
+//! Its seed chooses its [`machines`] and [`starts`]. It gets its cluster by [`reuse`], and goes through its
+//! [`stages`]. The tasks of a [`Tester`] [`boot`] the system, drive the [`injector`] of faults, run the test's
+//! [`commands`] and its [`suite`] within their [`timeouts`], and confirm its [`recovery`] from the servers'
+//! [`answers`]. Only a system with clients also has a [`workload`]. The [`verdict`] is the same for all. It
+//! rests on the run's [`evidence`], and may need [`control_runs`]. One command is the run's [`replay`].
 
 mod answers;
 mod boot;
 mod commands;
 mod control_runs;
-mod injection;
+pub(crate) mod evidence;
+mod injector;
+pub(crate) mod machines;
 mod recovery;
+pub(crate) mod replay;
 mod reuse;
 mod stages;
+pub(crate) mod starts;
 mod suite;
 mod timeouts;
 mod verdict;
@@ -28,18 +32,20 @@ use std::time::Duration;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_cluster::Context;
-use ovid_search::{Choices, Machine, Report, Source, Subject, Trial, Visit};
+use ovid_search::{Choices, Machine, Report, Reseed, Source, Subject, Visit};
 use ovid_suites::Suite;
 
 pub(crate) use self::commands::COMMANDS;
+use self::evidence::{Evidence, TestLog};
 pub(crate) use self::verdict::review;
-use crate::evidence::{Evidence, TestLog};
 use crate::file::System;
-use crate::machines;
-use crate::watchers::Watchers;
+use crate::schedule::Schedule;
+use crate::schedule::watchers::Watchers;
 
 pub(crate) type Session<'a> = ovid_search::Session<'a, &'a System>;
-pub(crate) type Recording = ovid_search::Recording<Evidence>;
+pub(crate) type Recording = ovid_search::Recording<Evidence, Schedule>;
+pub(crate) type Explanation = ovid_search::Explanation<Evidence, Schedule>;
+type Trial<'a> = ovid_search::Trial<'a, Schedule>;
 
 /// A task's access to the cluster, and to what only the test knows.
 #[derive(Clone)]
@@ -50,6 +56,7 @@ struct Tester<'a> {
     /// Every source of variation has a value in it.
     machine: Machine,
     time_limit: Duration,
+    reseed: Option<Reseed>,
     visit: Option<Arc<Visit>>,
     control: Option<Control>,
     watchers: Rc<RefCell<Watchers>>,
@@ -68,6 +75,7 @@ enum Control {
 
 impl Subject for &System {
     type Evidence = Evidence;
+    type Schedule = Schedule;
 
     fn choices(&self) -> Choices {
         System::choices(self)
@@ -100,7 +108,8 @@ impl<'a> Tester<'a> {
         let arranged =
             system.test.suite.as_ref().and_then(|it| it.arranged(shuffle, &trial.case.selection.tests));
         let (log, arranged) = (Rc::default(), arranged.map(Rc::new));
-        Self { context, system, seed, machine, time_limit, visit, control, watchers, log, arranged }
+        let reseed = trial.case.reseed;
+        Self { context, system, seed, machine, time_limit, reseed, visit, control, watchers, log, arranged }
     }
 
     fn suite(&self) -> Option<&Suite> {

@@ -13,7 +13,7 @@ use ovid_agent::time::Time;
 use super::tasks::Context;
 use super::{Cluster, FOREVER, News, POLL_INTERVAL};
 use crate::blueprint::Kind;
-use crate::fault::{Fault, micros};
+use crate::fault::{Fault, Synced, micros};
 use crate::hosts::{self, OPERATORS};
 use crate::signs::Sign;
 
@@ -30,19 +30,29 @@ impl Context<'_> {
     /// Begins an active fault now, and ends it at `end`. `limit` is the end of the time for faults.
     pub async fn inject(&self, fault: &Fault, end: Time, limit: Time) -> anyhow::Result<()> {
         assert!(self.cluster().is_active(fault), "fault {} begins without being due", fault.number);
-        self.cluster().faults_in_effect += 1;
-        self.apply(fault, end, limit).await?;
-        self.cluster().faults_in_effect -= 1;
-        self.cluster().announce_end();
-        self.cluster().deactivate(fault);
+        assert!(!self.cluster().is_in_effect(fault.kind), "fault {} overlaps one of its kind", fault.number);
+        self.cluster().faults_in_effect.push(fault.kind);
+        self.cluster().long_faults.extend(fault.is_long.then_some((fault.kind, end)));
+        if fault.kind == Kind::PowerLoss {
+            self.cluster().prepare_power_loss(fault);
+        }
+        if fault.is_staggered {
+            self.crash_staggered(fault).await?;
+        } else {
+            self.apply(fault, end, limit).await?;
+        }
+        let mut cluster = self.cluster();
+        cluster.faults_in_effect.retain(|&kind| kind != fault.kind);
+        cluster.long_faults.retain(|&(kind, _)| kind != fault.kind);
+        cluster.announce_end();
+        cluster.deactivate(fault);
         Ok(())
     }
 
     /// Crashes the victims, and restarts a majority of the servers before the others.
-    pub async fn crash_staggered(&self, fault: &Fault) -> anyhow::Result<()> {
+    async fn crash_staggered(&self, fault: &Fault) -> anyhow::Result<()> {
         assert!(matches!(fault.kind, Kind::Kill | Kind::PowerLoss), "only a crash can be staggered");
         self.cluster().announce(fault);
-        self.cluster().faults_in_effect += 1;
         let (blueprint, stopped) = (self.blueprint(), self.cluster().strike(fault)?);
         let (early, late) = stopped.split_at(stopped.len().min(blueprint.servers.len() / 2 + 1));
         early.iter().try_for_each(|&id| self.cluster().start_after_fault(id))?;
@@ -52,7 +62,13 @@ impl Context<'_> {
             self.cluster().begin_recovery();
             self.wait(end, |cluster| cluster.recovery.is_over()).await;
         }
-        self.cluster().end_staggered(fault, late)
+        let mut cluster = self.cluster();
+        for &id in late {
+            cluster.annotate(Some(fault), &format!("{} restarts after the others", blueprint.name(id)));
+            cluster.start_service(id)?;
+        }
+        cluster.skip_backoffs();
+        Ok(())
     }
 
     /// Ends the time for faults, and waits until the servers are ready again.
@@ -211,7 +227,7 @@ impl Context<'_> {
 impl Cluster<'_> {
     /// Call this when a fault is due. It may then wait for its moment.
     pub fn activate(&mut self, fault: &Fault) {
-        assert!(!self.is_active(fault), "two active faults have the number {}", fault.number);
+        assert!(!self.is_active(fault), "fault {} is due twice", fault.number);
         assert!(fault.victims.iter().all(|host| self.nodes.contains_key(host)), "{fault:?} hits no host");
         self.active_faults.push((fault.number, fault.kind));
     }
@@ -219,7 +235,7 @@ impl Cluster<'_> {
     /// Call this if an active fault is not injected after all.
     pub fn deactivate(&mut self, fault: &Fault) {
         assert!(self.is_active(fault), "fault {} ends twice", fault.number);
-        self.active_faults.retain(|&(number, _)| number != fault.number);
+        self.active_faults.retain(|&other| other != (fault.number, fault.kind));
         self.has_changed = true;
     }
 
@@ -246,21 +262,30 @@ impl Cluster<'_> {
         self.engine.now() < self.calm_until
     }
 
-    fn is_active(&self, fault: &Fault) -> bool {
-        self.active_faults.iter().any(|&(number, _)| number == fault.number)
+    pub fn is_in_effect(&self, kind: Kind) -> bool {
+        self.faults_in_effect.contains(&kind)
     }
 
-    fn end_staggered(&mut self, fault: &Fault, late: &[u32]) -> anyhow::Result<()> {
-        for &id in late {
-            self.annotate(Some(fault), &format!("{} restarts after the others", self.blueprint.name(id)));
-            self.start_service(id)?;
-        }
-        self.faults_in_effect -= 1;
-        self.skip_backoffs();
-        self.begin_recovery();
-        self.deactivate(fault);
-        self.tell(News::FaultEnded);
-        Ok(())
+    /// The latest planned end of the [long](Fault::is_long) faults in effect.
+    pub fn end_of_long_faults(&self) -> Option<Time> {
+        self.long_faults.iter().map(|&(_, end)| end).max()
+    }
+
+    /// Faults of different kinds may share a number.
+    pub fn is_active(&self, fault: &Fault) -> bool {
+        self.active_faults.contains(&(fault.number, fault.kind))
+    }
+
+    /// Syncs what a power loss must spare, and notes what it can still take.
+    fn prepare_power_loss(&mut self, fault: &Fault) {
+        let (victims, synced) = (fault.victims.clone(), fault.synced.clone());
+        self.seen.unsynced = self.engine.call((&fault.victims, &fault.synced), move |engine| {
+            match &synced {
+                Synced::Everything => victims.iter().for_each(|&host| engine.sync(host)),
+                Synced::Files(files) => files.iter().for_each(|&file| engine.sync_file(victims[0], file)),
+            }
+            engine.unsynced_files(victims[0])
+        });
     }
 }
 

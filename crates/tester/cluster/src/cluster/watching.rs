@@ -62,7 +62,8 @@ impl Cluster<'_> {
     pub(super) fn show_step(&mut self, at: Time, host: u32, action: Action<'_>) {
         self.show_to_quorum(host, action);
         let Some(watcher) = &self.watcher else { return };
-        let step = Step { at, now: self.engine.now(), host, action, is_intact: self.is_intact() };
+        let (now, allows_fault) = (self.engine.now(), self.allows_fault());
+        let step = Step { at, now, host, action, allows_fault, faults: &self.faults_in_effect };
         self.has_changed |= watcher.borrow_mut().observe(&step);
     }
 
@@ -78,9 +79,9 @@ impl Cluster<'_> {
     }
 
     /// Beside a server that is down already, a crash could exceed `victims`.
-    fn is_intact(&self) -> bool {
+    fn allows_fault(&self) -> bool {
         let is_up = |id| self.is_idle(id) || self.is_serving(id) && self.is_running(id);
-        self.faults_in_effect == 0 && !self.is_calm() && self.blueprint.servers.iter().all(|it| is_up(it.id))
+        !self.is_calm() && self.blueprint.servers.iter().all(|it| is_up(it.id))
     }
 
     /// The links of the messages that a fault [withholds](Fault::withheld), if it begins now.

@@ -54,6 +54,17 @@ impl Engine {
         }
     }
 
+    /// Makes one kind of further choices as `seed` decides, also in the programs that start later. The other
+    /// choices stay as they are.
+    pub fn reseed_only(&mut self, randomness: ovid_stepper::Randomness, seed: u64) {
+        self.second_seed = Some((randomness, seed));
+        for host in self.running.keys().copied().collect::<Vec<_>>() {
+            if let Some(stepper) = self.stepper(host) {
+                stepper.reseed_only(randomness, hash(&(seed, host)));
+            }
+        }
+    }
+
     fn duplicate(
         &mut self,
         purpose: Purpose<'_>,

@@ -97,9 +97,9 @@ impl Store {
 
     /// Replays the inputs into a new run, and writes its events, the nodes' logs and their files to the
     /// store. Returns the end of the trace, which is where a shrunk run fails.
-    pub(crate) fn play<E>(
+    pub(crate) fn play<E, F>(
         &mut self,
-        recording: &Recording<E>,
+        recording: &Recording<E, F>,
         run: &mut Run,
         options: &Options,
     ) -> anyhow::Result<Trace> {

@@ -34,7 +34,7 @@ impl Run {
 
     /// Brings a new run to the end of a recorded one.
     #[doc(hidden)]
-    pub fn replay<E>(&mut self, recording: &Recording<E>) {
+    pub fn replay<E, F>(&mut self, recording: &Recording<E, F>) {
         for (at, entry) in recording.tape.entries() {
             self.apply(*at, entry);
         }

@@ -8,6 +8,7 @@ use ovid_engine::{Engine, Frame, Hold, Preemption, Sighting, Strategy};
 
 use super::{Recording, Symptom};
 use crate::case::Case;
+use crate::reseed::Reseeded;
 
 #[derive(Clone, Default)]
 pub struct Threads {
@@ -65,11 +66,15 @@ impl Threads {
     }
 }
 
-impl Case {
+impl<F> Case<F> {
+    fn seed_of_holds(&self) -> Option<u64> {
+        self.reseed.filter(|it| it.choices == Reseeded::Holds).map(|it| it.seed)
+    }
+
     /// `None` if the case has no holds.
     pub fn preemption(&self, longest: Duration) -> Option<Preemption> {
         let count_max = self.holds.unwrap_or(u64::MAX);
-        let mut preemption = Preemption::new(self.seed, longest, count_max);
+        let mut preemption = Preemption::new(self.seed_of_holds().unwrap_or(self.seed), longest, count_max);
         (preemption.point, preemption.takes_stacks) = (self.hold_point, self.takes_stacks);
         if count_max == 0 {
             // The others would still give the threads priorities.
@@ -80,13 +85,16 @@ impl Case {
 
     /// The same case without the last hold that it selects.
     #[must_use]
-    pub fn without_last_hold(&self) -> Self {
+    pub fn without_last_hold(&self) -> Self
+    where
+        F: Clone,
+    {
         let holds = self.holds.map(|it| it.saturating_sub(u64::from(self.hold_point.is_none())));
         Self { holds, hold_point: None, ..self.clone() }
     }
 }
 
-impl<E> Recording<E> {
+impl<E, F> Recording<E, F> {
     /// The last hold that the case selects, if the run has had it.
     pub fn selected_hold(&self) -> Option<&Hold> {
         let number = self.case.holds?.checked_add(u64::from(self.case.hold_point.is_some()))?;
@@ -119,7 +127,7 @@ impl<E> Recording<E> {
         };
         let near: String = holds.iter().rev().filter(overlaps).take(NOTES_MAX).map(describe).collect();
         let heading = if near.is_empty() { "" } else { " These holds coincide with the failure:" };
-        let advice = if self.case.steering.is_some() || self.case.holds.is_some() {
+        let advice = if self.case.seed_of_holds().is_some() || self.case.holds.is_some() {
             ""
         } else {
             " With --shrink-limit 60, ovid finds out whether the failure needs one of the holds."

@@ -9,7 +9,7 @@ use ovid_trace::redaction::Redaction;
 
 use super::Recording;
 
-impl<E> Recording<E> {
+impl<E, F> Recording<E, F> {
     /// Writes a header line followed by the transcript. If the run is complete, the header holds the command.
     pub fn write_transcript(&self, folder: &Path, command: &str) -> anyhow::Result<()> {
         let header = header(if self.is_complete { command } else { "This run is incomplete." });
@@ -44,9 +44,9 @@ impl<E> Recording<E> {
 }
 
 /// Says whether a second run has repeated the first, and gives the command that does so.
-pub fn repeatability<E>(
-    recording: &Recording<E>,
-    repeated: Option<&Recording<E>>,
+pub fn repeatability<E, F>(
+    recording: &Recording<E, F>,
+    repeated: Option<&Recording<E, F>>,
     command: &str,
     redaction: &Redaction,
 ) -> Vec<String> {

@@ -12,6 +12,7 @@ use ovid_checkers::history::Validity;
 use ovid_engine::Debugger;
 
 use super::{Mode, Recorded, Session};
+use crate::bisection::Answer;
 use crate::case::{Case, Selection};
 use crate::lock;
 use crate::progress::progress_bar;
@@ -26,7 +27,7 @@ impl<S: Subject> Session<'_, S> {
     pub fn debug(
         &self,
         (args, site): (&DebugArgs, Site),
-        case: &Case,
+        case: &Case<S::Schedule>,
         search: impl FnOnce(&Recorded<S>) -> anyhow::Result<Option<Recorded<S>>>,
     ) -> anyhow::Result<String> {
         let is_for_grader = site.is_for_grader;
@@ -43,7 +44,7 @@ impl<S: Subject> Session<'_, S> {
     fn debug_case(
         &self,
         mut visit: Visit,
-        case: &Case,
+        case: &Case<S::Schedule>,
         search: impl FnOnce(&Recorded<S>) -> anyhow::Result<Option<Recorded<S>>>,
         texts: &mut Vec<String>,
     ) -> anyhow::Result<()> {
@@ -88,7 +89,7 @@ impl<S: Subject> Session<'_, S> {
 
     /// If there is a terminal, repeats a [`Recording::case_with_breakpoint`] with a prompt. Call this after
     /// the verdict is published, which nothing here changes.
-    pub fn visit_breakpoints(&self, run: Option<(Case, u64)>, is_for_grader: bool) {
+    pub fn visit_breakpoints(&self, run: Option<(Case<S::Schedule>, u64)>, is_for_grader: bool) {
         let site = Site { is_for_grader, ..Site::default() };
         let Some((case, hash)) = run.filter(|_| site.has_terminal() && !self.is_stopped()) else { return };
         site.say(&format!("Seed {} calls breakpoint(), so it runs again with a prompt.", case.seed));
@@ -108,7 +109,7 @@ impl<S: Subject> Session<'_, S> {
     fn rehearse(
         &self,
         visit: &mut Visit,
-        case: &Case,
+        case: &Case<S::Schedule>,
         search: impl FnOnce(&Recorded<S>) -> anyhow::Result<Option<Recorded<S>>>,
     ) -> anyhow::Result<Recorded<S>> {
         *lock(&self.agent) = visit.agent;
@@ -165,14 +166,14 @@ impl<S: Subject> Session<'_, S> {
         Ok(found.map(|(_, run)| run))
     }
 
-    fn run_visited(&self, case: &Case, visit: &Arc<Visit>) -> anyhow::Result<Recorded<S>> {
+    fn run_visited(&self, case: &Case<S::Schedule>, visit: &Arc<Visit>) -> anyhow::Result<Recorded<S>> {
         self.workers.install(|| self.record(case, Mode::Visited(visit), &ProgressBar::hidden(), || true))
     }
 }
 
-impl<E> Recording<E> {
+impl<E, F: Clone> Recording<E, F> {
     /// Its case and its hash, if it has passed a `breakpoint()`.
-    pub fn case_with_breakpoint(&self) -> Option<(Case, u64)> {
+    pub fn case_with_breakpoint(&self) -> Option<(Case<F>, u64)> {
         self.breakpoint().map(|_| (self.case.clone(), self.hash))
     }
 
@@ -190,7 +191,7 @@ impl<E> Recording<E> {
     }
 
     fn fails_like(&self, other: &Self) -> bool {
-        self.validity == Validity::Invalid && self.symptom == other.symptom
+        self.answer(other.symptom.as_ref()) == Answer::SameFailure
     }
 }
 

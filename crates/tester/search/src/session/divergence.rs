@@ -54,11 +54,11 @@ impl<S: Subject> Session<'_, S> {
     }
 }
 
-pub(super) fn agree<E>(one: &Recording<E>, other: &Recording<E>) -> bool {
+pub(super) fn agree<E, F>(one: &Recording<E, F>, other: &Recording<E, F>) -> bool {
     one.hash == other.hash && one.validity == other.validity && one.is_complete == other.is_complete
 }
 
-fn describe<E>(runs: &str, one: &Recording<E>, other: &Recording<E>) -> anyhow::Result<String> {
+fn describe<E, F>(runs: &str, one: &Recording<E, F>, other: &Recording<E, F>) -> anyhow::Result<String> {
     let comparison =
         CallLog::compare(&one.folder, &other.folder).context("cannot compare the logs of system calls")?;
     Ok(match comparison {

@@ -5,24 +5,15 @@
 
 use indicatif::ProgressBar;
 use ovid_agent::time::Time;
-use ovid_checkers::history::Validity;
 
 use super::{Recorded, Session};
+use crate::bisection::{Answer, Edge, bisect};
 use crate::case::{Case, Numbers};
 use crate::cause::Cause;
-use crate::exact::exact_seconds;
 use crate::progress::progress_bar;
 use crate::recording::{Explanation, Recording};
+use crate::seconds::exact_seconds;
 use crate::subject::Subject;
-
-/// What a change does to a failure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    SameFailure,
-    Passes,
-    /// The run has another symptom or no verdict. That is no pass.
-    FailsOtherwise,
-}
 
 /// The experiments on one failure, within a budget of runs.
 pub struct Experiments<'a, S: Subject> {
@@ -35,19 +26,16 @@ pub struct Experiments<'a, S: Subject> {
 }
 
 /// A run with one change.
-pub struct Experiment<E> {
+pub struct Experiment<E, F> {
     pub answer: Answer,
-    pub run: Recording<E>,
+    pub run: Recording<E, F>,
 }
 
-/// Two values of what was changed. They are neighbours unless the budget has ended.
-pub struct Edge<E> {
-    pub fails: u64,
-    /// The nearest value that does not give the same failure.
-    pub beyond: u64,
-    /// The runs with these values, unless they are those from which the search has started.
-    pub failing: Option<Recording<E>>,
-    pub other: Option<Experiment<E>>,
+/// An [`Edge`] with the runs of its two values, unless they are those from which the search has started.
+pub(super) struct RunsAtEdge<E, F> {
+    pub(super) edge: Edge,
+    pub(super) failing: Option<Recording<E, F>>,
+    pub(super) other: Option<Experiment<E, F>>,
 }
 
 type Judge<'a, S> = Box<dyn Fn(&Recorded<S>) -> Answer + 'a>;
@@ -56,11 +44,7 @@ impl<S: Subject> Session<'_, S> {
     /// A command that does not shrink, such as a replay or a grader's run, has no budget for experiments.
     pub fn experiments(&self, failed: &Recorded<S>) -> Experiments<'_, S> {
         let symptom = failed.symptom.clone();
-        let judge = move |run: &Recorded<S>| match run.validity {
-            Validity::Valid => Answer::Passes,
-            Validity::Invalid if run.symptom == symptom => Answer::SameFailure,
-            _ => Answer::FailsOtherwise,
-        };
+        let judge = move |run: &Recorded<S>| run.answer(symptom.as_ref());
         Experiments::new(self, judge, if self.settings.shrink_limit.is_zero() { 0 } else { RUNS_MAX })
     }
 
@@ -68,7 +52,7 @@ impl<S: Subject> Session<'_, S> {
     pub fn explain_by_omission(
         &self,
         failed: &Recorded<S>,
-    ) -> anyhow::Result<Option<Explanation<S::Evidence>>> {
+    ) -> anyhow::Result<Option<Explanation<S::Evidence, S::Schedule>>> {
         let Some((&(number, at), earlier)) = failed.happened.faults.split_last() else { return Ok(None) };
         let (mut without, mut experiments) = (failed.case.clone(), self.experiments(failed));
         without.selection.faults = Some(Numbers::of(&earlier.iter().map(|it| it.0).collect::<Vec<_>>()));
@@ -89,7 +73,7 @@ impl<S: Subject> Session<'_, S> {
     }
 }
 
-impl<E> Experiment<E> {
+impl<E, F> Experiment<E, F> {
     pub(super) fn fails(&self) -> bool {
         self.answer == Answer::SameFailure
     }
@@ -103,12 +87,6 @@ impl<'a, S: Subject> Experiments<'a, S> {
     ) -> Self {
         let bar = progress_bar("looking for the cause", 0, 0);
         Self { session, judge: Box::new(judge), runs: 0, runs_max, is_cut_short: false, bar }
-    }
-
-    /// Replaces the comparison of symptoms, for example by the result of one test of a suite.
-    #[must_use]
-    pub fn judged_by(self, judge: impl Fn(&Recorded<S>) -> Answer + 'a) -> Self {
-        Self { judge: Box::new(judge), ..self }
     }
 
     /// Replaces the usual budget, unless there is none.
@@ -127,7 +105,10 @@ impl<'a, S: Subject> Experiments<'a, S> {
     }
 
     /// Returns `None` if the budget is spent, or if the user has interrupted the command.
-    pub fn run(&mut self, case: &Case) -> anyhow::Result<Option<Experiment<S::Evidence>>> {
+    pub fn run(
+        &mut self,
+        case: &Case<S::Schedule>,
+    ) -> anyhow::Result<Option<Experiment<S::Evidence, S::Schedule>>> {
         let found = if self.runs_left() == 0 || self.session.is_stopped() {
             None
         } else {
@@ -145,29 +126,33 @@ impl<'a, S: Subject> Experiments<'a, S> {
         Ok(run.map(|run| Experiment { answer: (self.judge)(&run), run }))
     }
 
-    /// Bisects between a value that `fails` and a greater or smaller one that does not. Failure need not be
-    /// monotonic, so this finds one of possibly several edges.
-    pub fn bisect(
+    /// [Bisects](bisect) over the cases of one parameter, and keeps the runs at the edge.
+    pub(super) fn bisect(
         &mut self,
-        (fails, beyond): (u64, u64),
-        case: impl Fn(u64) -> Case,
-    ) -> anyhow::Result<Edge<S::Evidence>> {
-        let mut edge = Edge { fails, beyond, failing: None, other: None };
-        while edge.fails.abs_diff(edge.beyond) > 1 {
-            let middle = edge.fails.midpoint(edge.beyond);
-            match self.run(&case(middle))? {
-                Some(Experiment { answer: Answer::SameFailure, run }) => {
-                    (edge.fails, edge.failing) = (middle, Some(run));
-                }
-                Some(other) => (edge.beyond, edge.other) = (middle, Some(other)),
-                None => break,
+        edge: Edge,
+        guess: Option<u64>,
+        case: impl Fn(u64) -> Case<S::Schedule>,
+    ) -> anyhow::Result<RunsAtEdge<S::Evidence, S::Schedule>> {
+        let (mut failing, mut other) = (None, None);
+        let edge = bisect(edge, guess, |value| {
+            let Some(experiment) = self.run(&case(value))? else { return Ok(None) };
+            let answer = experiment.answer;
+            if experiment.fails() {
+                failing = Some(experiment.run);
+            } else {
+                other = Some(experiment);
             }
-        }
-        Ok(edge)
+            anyhow::Ok(Some(answer))
+        })?;
+        Ok(RunsAtEdge { edge, failing, other })
     }
 
     /// Adds to a cause what the experiments have cost. `passing` is the nearest run that has passed.
-    pub fn conclude(self, cause: Cause, passing: Option<Recorded<S>>) -> Explanation<S::Evidence> {
+    pub fn conclude(
+        self,
+        cause: Cause,
+        passing: Option<Recorded<S>>,
+    ) -> Explanation<S::Evidence, S::Schedule> {
         let cause = Cause { runs: self.runs, is_cut_short: self.is_cut_short, ..cause };
         Explanation { cause, passing: passing.map(Box::new) }
     }

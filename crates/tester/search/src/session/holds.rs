@@ -10,16 +10,17 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use ovid_engine::{Hold, HoldPoint, Sighting, SourceLine};
 
-use super::experiments::{Answer, Experiment, Experiments};
+use super::experiments::{Experiment, Experiments, RunsAtEdge};
 use super::{Recorded, Session};
+use crate::bisection::{Answer, Edge};
 use crate::case::Case;
 use crate::recording::Recording;
 use crate::subject::Subject;
 
 /// The smallest run that was found to fail. Without its last hold, it does not.
 #[derive(Clone, Debug)]
-pub struct LeastHolds {
-    pub case: Case,
+pub struct LeastHolds<F> {
+    pub case: Case<F>,
     pub need: Need,
     /// The holds that it has during the failed test, or else in all. Earlier ones may be needless.
     pub count: usize,
@@ -44,13 +45,13 @@ pub enum Need {
 }
 
 /// A failing run whose last hold is decisive.
-pub(super) struct Reduced<E> {
-    pub(super) run: Recording<E>,
+pub(super) struct Reduced<E, F> {
+    pub(super) run: Recording<E, F>,
     pub(super) need: Need,
     /// If the run has a point, the trail that it would have without a hold there.
     pub(super) trail: Vec<Sighting>,
     /// A run with a somewhat shorter hold that passes.
-    pub(super) shorter: Option<Recording<E>>,
+    pub(super) shorter: Option<Recording<E, F>>,
 }
 
 impl<S: Subject> Session<'_, S> {
@@ -58,11 +59,11 @@ impl<S: Subject> Session<'_, S> {
     /// tell. It takes about 10 to 15 runs. `during` says when the failed test has run in a run that `fails`.
     pub fn least_holds(
         &self,
-        case: &Case,
+        case: &Case<S::Schedule>,
         fails: impl Fn(&Recorded<S>) -> bool,
         during: impl Fn(&Recorded<S>) -> Option<RangeInclusive<Time>>,
         runs_max: u32,
-    ) -> anyhow::Result<Option<LeastHolds>> {
+    ) -> anyhow::Result<Option<LeastHolds<S::Schedule>>> {
         let judge = |run: &Recorded<S>| if fails(run) { Answer::SameFailure } else { Answer::Passes };
         let mut experiments = Experiments::new(self, judge, runs_max);
         let Some(failed) = experiments.failing(case)? else { return Ok(None) };
@@ -72,8 +73,8 @@ impl<S: Subject> Session<'_, S> {
     }
 }
 
-impl<E> Reduced<E> {
-    fn summary(&self, during: Option<&RangeInclusive<Time>>) -> Option<LeastHolds> {
+impl<E, F: Clone> Reduced<E, F> {
+    fn summary(&self, during: Option<&RangeInclusive<Time>>) -> Option<LeastHolds<F>> {
         let last = self.run.threads.holds().next_back()?;
         let holds = self.run.threads.holds().filter(|it| it.number == last.number || overlaps(it, during));
         let lengths: Vec<_> = holds.map(length_of).collect();
@@ -96,7 +97,7 @@ impl<S: Subject> Experiments<'_, S> {
         failed: &Recorded<S>,
         during: Option<&RangeInclusive<Time>>,
         is_alone: bool,
-    ) -> anyhow::Result<Option<Reduced<S::Evidence>>> {
+    ) -> anyhow::Result<Option<Reduced<S::Evidence, S::Schedule>>> {
         let Some((host, last)) = failed.threads.last_hold() else { return Ok(None) };
         if let Some(point) = failed.case.hold_point {
             let survey =
@@ -138,14 +139,14 @@ impl<S: Subject> Experiments<'_, S> {
     }
 
     /// The run of a case, if it has the same failure.
-    pub(super) fn failing(&mut self, case: &Case) -> anyhow::Result<Option<Recorded<S>>> {
+    pub(super) fn failing(&mut self, case: &Case<S::Schedule>) -> anyhow::Result<Option<Recorded<S>>> {
         Ok(self.run(case)?.filter(Experiment::fails).map(|it| it.run))
     }
 
     /// The trail of a run with only its first holds, unless that fails too.
     fn survey(
         &mut self,
-        case: &Case,
+        case: &Case<S::Schedule>,
         count: u64,
         host: u32,
         during_ns: RangeInclusive<u64>,
@@ -169,21 +170,13 @@ impl<S: Subject> Experiments<'_, S> {
         };
         // A hold after the test cannot have made it fail.
         let count = during.map_or(failed.threads.hold_count(), |it| before(it.end()));
-        let (mut fails, mut passes, mut failing) = (count, 0, None);
         let guess = if failed.case.holds == Some(count) {
             count - 1
         } else {
             during.map_or(0, |it| before(it.start()))
         };
-        if (1..count).contains(&guess) {
-            match self.run(&with(guess))? {
-                Some(found) if found.fails() => (fails, failing) = (guess, Some(found.run)),
-                Some(_) => passes = guess,
-                None => return Ok(None),
-            }
-        }
-        let edge = self.bisect((fails, passes), with)?;
-        match edge.failing.or(failing) {
+        let RunsAtEdge { edge, failing, .. } = self.bisect(Edge::new(count, 0), Some(guess), with)?;
+        match failing {
             _ if edge.fails != edge.beyond + 1 => Ok(None),
             Some(run) => Ok(Some(run)),
             None => self.failing(&with(edge.fails)),
@@ -194,7 +187,7 @@ impl<S: Subject> Experiments<'_, S> {
     /// of its trail.
     fn hold_alone(
         &mut self,
-        (unheld, from_ns, trail): &(Case, u64, Vec<Sighting>),
+        (unheld, from_ns, trail): &(Case<S::Schedule>, u64, Vec<Sighting>),
         (host, hold): (u32, &Hold),
     ) -> anyhow::Result<Option<Recorded<S>>> {
         let has_site = trail.iter().any(|it| Some(it.site) == hold.site);
@@ -213,7 +206,7 @@ impl<S: Subject> Experiments<'_, S> {
     /// Replaces only the last hold of a case by a point. Returns that run if it fails, and the trail.
     fn replace(
         &mut self,
-        case: &Case,
+        case: &Case<S::Schedule>,
         host: u32,
         hold: &Hold,
     ) -> anyhow::Result<Option<(Recorded<S>, Vec<Sighting>)>> {
@@ -238,7 +231,11 @@ impl<S: Subject> Experiments<'_, S> {
     }
 
     /// Shortens the hold at the run's point, and finds out whether its place matters.
-    fn classify(&mut self, run: Recorded<S>, trail: Vec<Sighting>) -> anyhow::Result<Reduced<S::Evidence>> {
+    fn classify(
+        &mut self,
+        run: Recorded<S>,
+        trail: Vec<Sighting>,
+    ) -> anyhow::Result<Reduced<S::Evidence, S::Schedule>> {
         let mut reduced = Reduced { run, need: Need::Unknown, trail, shorter: None };
         let mut passes = Duration::ZERO;
         loop {
@@ -276,13 +273,13 @@ impl<S: Subject> Experiments<'_, S> {
 }
 
 /// The case of a run that has a point, with a change to that.
-pub(super) fn varied<E>(run: &Recording<E>, change: impl FnOnce(&mut HoldPoint)) -> Case {
+pub(super) fn varied<E, F: Clone>(run: &Recording<E, F>, change: impl FnOnce(&mut HoldPoint)) -> Case<F> {
     let mut point = point_of(run);
     change(&mut point);
     Case { hold_point: Some(point), ..run.case.clone() }
 }
 
-pub(super) fn point_of<E>(run: &Recording<E>) -> HoldPoint {
+pub(super) fn point_of<E, F>(run: &Recording<E, F>) -> HoldPoint {
     run.case.hold_point.expect("the run has a point")
 }
 

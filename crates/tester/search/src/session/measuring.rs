@@ -55,12 +55,12 @@ impl Measurement {
 
 impl<S: Subject> Session<'_, S> {
     /// Runs a case once more, only to measure it.
-    pub fn measure(&self, case: &Case) -> anyhow::Result<Reached> {
+    pub fn measure(&self, case: &Case<S::Schedule>) -> anyhow::Result<Reached> {
         Ok(self.run_measured(case, self.settings.measured)?.map_or_default(|(_, reached)| reached))
     }
 
     /// Runs a case with all its programs measured, whatever the settings say. `None` after an interruption.
-    pub fn measure_all(&self, case: &Case) -> anyhow::Result<Option<(Recorded<S>, Reached)>> {
+    pub fn measure_all(&self, case: &Case<S::Schedule>) -> anyhow::Result<Option<(Recorded<S>, Reached)>> {
         self.run_measured(case, Measured::All)
     }
 
@@ -113,7 +113,7 @@ impl<S: Subject> Session<'_, S> {
 
     fn run_measured(
         &self,
-        case: &Case,
+        case: &Case<S::Schedule>,
         measured: Measured,
     ) -> anyhow::Result<Option<(Recorded<S>, Reached)>> {
         let measurement = Measurement::new(measured, case.seed).filter(|_| !self.is_stopped());

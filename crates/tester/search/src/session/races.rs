@@ -8,23 +8,24 @@ use std::time::Duration;
 
 use ovid_engine::{Frame, Sighting, SourceLine};
 
-use super::experiments::{Answer, Experiments};
+use super::experiments::{Experiments, RunsAtEdge};
 use super::holds::{Need, Reduced, SWITCH, point_of, varied};
 use super::{Recorded, Session};
+use crate::bisection::{Answer, Edge};
 use crate::case::Case;
 use crate::cause::{Cause, Line, Place};
 use crate::recording::Recording;
 use crate::subject::Subject;
 
 /// The line of another thread that must fall into the hold.
-struct Rival<E> {
+struct Rival<E, F> {
     place: String,
     /// Where that thread waits in the run that passes, and in the one that fails.
     passes_at: String,
     fails_at: Option<String>,
     /// Of the held thread, and of this one.
     stacks: Vec<Vec<Frame>>,
-    passing: Recording<E>,
+    passing: Recording<E, F>,
 }
 
 impl<S: Subject> Session<'_, S> {
@@ -61,7 +62,7 @@ impl<S: Subject> Experiments<'_, S> {
     /// The cause, and the nearest run that passes.
     fn explain(
         &mut self,
-        reduced: &mut Reduced<S::Evidence>,
+        reduced: &mut Reduced<S::Evidence, S::Schedule>,
     ) -> anyhow::Result<Option<(Cause, Option<Recorded<S>>)>> {
         let run = &reduced.run;
         let (Need::Switch | Need::Stall, Some((host, hold))) = (reduced.need, run.threads.last_named_hold())
@@ -111,7 +112,7 @@ impl<S: Subject> Experiments<'_, S> {
     }
 
     /// Lets the other threads get ever less far during the hold.
-    fn find_rival(&mut self, run: &Recorded<S>) -> anyhow::Result<Option<Rival<S::Evidence>>> {
+    fn find_rival(&mut self, run: &Recorded<S>) -> anyhow::Result<Option<Rival<S::Evidence, S::Schedule>>> {
         let seen: Vec<_> = run.threads.trail().iter().filter(|it| it.is_during_hold).collect();
         let lines = starts_of_lines(seen.iter().copied());
         // The threads wait at the start of this line, or nowhere after the last one.
@@ -122,7 +123,8 @@ impl<S: Subject> Experiments<'_, S> {
         if lines.is_empty() {
             return Ok(None);
         }
-        let edge = self.bisect((lines.len() as u64, 0), |index| waiting_at(index, Duration::ZERO))?;
+        let RunsAtEdge { edge, other, .. } =
+            self.bisect(Edge::new(lines.len() as u64, 0), None, |index| waiting_at(index, Duration::ZERO))?;
         let (index, sighting) = (usize::try_from(edge.beyond)?, lines[usize::try_from(edge.beyond)?]);
         let next = lines.get(index + 1);
         // After that, the thread may have run any line unseen.
@@ -132,7 +134,7 @@ impl<S: Subject> Experiments<'_, S> {
         {
             return Ok(None);
         }
-        let nearest = match edge.other {
+        let nearest = match other {
             None => self.run(&waiting_at(0, Duration::ZERO))?,
             other => other,
         };
@@ -157,7 +159,7 @@ impl<S: Subject> Experiments<'_, S> {
     }
 
     /// Moves the hold to the thread's earlier and later lines, until the run passes.
-    fn find_window(&mut self, reduced: &Reduced<S::Evidence>) -> anyhow::Result<Vec<String>> {
+    fn find_window(&mut self, reduced: &Reduced<S::Evidence, S::Schedule>) -> anyhow::Result<Vec<String>> {
         let visit = point_of(&reduced.run).visit;
         let Some(held) = reduced.trail.iter().find(|it| it.number == visit) else { return Ok(Vec::new()) };
         let lines = starts_of_lines(reduced.trail.iter().filter(|it| it.actor == held.actor));
@@ -185,7 +187,7 @@ impl<S: Subject> Experiments<'_, S> {
 }
 
 /// The place of the hold at the point (1), or of the first thread that has waited for it (2).
-fn stop_of<E>(run: &Recording<E>, which: u64) -> Option<&str> {
+fn stop_of<E, F>(run: &Recording<E, F>, which: u64) -> Option<&str> {
     let number = run.case.holds? + which;
     run.threads.holds().rfind(|it| it.number == number).map(|it| it.place.as_str())
 }
@@ -198,7 +200,7 @@ fn edge_of_window(fails: &str, passes: &str, is_earlier: bool) -> String {
     format!("The first thread's window {verb} {place}: the run passes if it stops {side} that.")
 }
 
-fn summary<E>(reduced: &Reduced<E>, is_explained: bool) -> String {
+fn summary<E, F>(reduced: &Reduced<E, F>, is_explained: bool) -> String {
     let count = reduced.run.threads.hold_count();
     let holds = if count == 1 {
         "one hold of a thread".to_owned()

@@ -12,6 +12,7 @@ use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 
 use super::{Recorded, Session};
+use crate::bisection::Answer;
 use crate::budget::Budget;
 use crate::case::{Case, Choices, Numbers};
 use crate::progress::progress_bar;
@@ -126,7 +127,7 @@ fn shrink<S: Subject>(
 }
 
 /// Describes the size of a run, unless it has only holds to leave out.
-fn size<E>(choices: Choices, run: &Recording<E>) -> Option<String> {
+fn size<E, F>(choices: Choices, run: &Recording<E, F>) -> Option<String> {
     let counts = choices.describe(run.happened.requests.len(), run.happened.faults.len())?;
     Some(format!("{counts} in {} s", run.case.time_limit_s))
 }
@@ -137,15 +138,15 @@ impl<S: Subject> Search<'_, S> {
     }
 
     /// Runs the cases and keeps the first that has the same symptom. Breaks when the search has to end.
-    fn try_cases(&mut self, cases: &[Case]) -> ControlFlow<(), Option<usize>> {
+    fn try_cases(&mut self, cases: &[Case<S::Schedule>]) -> ControlFlow<(), Option<usize>> {
         if self.budget.is_spent() || self.session.is_stopped() || self.error.is_some() {
             return ControlFlow::Break(());
         }
         if let Some(size) = size(self.session.subject.choices(), self.best()) {
             self.bar.set_message(format!("shrinking: {size}"));
         }
-        let symptom = &self.original.symptom;
-        let fails = |_, run: &Recorded<S>| run.symptom == *symptom;
+        let symptom = self.original.symptom.as_ref();
+        let fails = |_, run: &Recorded<S>| run.answer(symptom) == Answer::SameFailure;
         let case = |place: usize| cases[place].clone();
         match self.session.first_within(&mut self.budget, cases.len(), case, fails, &self.bar) {
             Ok((count, Some(recording))) => {
@@ -183,8 +184,13 @@ impl<S: Subject> Search<'_, S> {
         let last = requests.last().into_iter().chain(faults.last()).map(|&(_, at)| at).max();
         let times = named.into_iter().chain([last.unwrap_or(best.began)]);
         let limits = times.flat_map(|at| [1, 3].map(|margin| at.since(best.began).as_secs() + margin));
-        let limits: SortedSet<u64> = limits.filter(|&limit| limit < best.case.time_limit_s).collect();
-        let cases: Vec<Case> =
+        // A run that hangs under faults has them for minutes, and only the first few have made it hang.
+        let last_s = last.map_or(0, |at| at.since(best.began).as_secs());
+        let early =
+            std::iter::successors(Some(EARLY_END_S), |it| Some(it * 4)).take_while(|it| 2 * it < last_s);
+        let limits: SortedSet<u64> =
+            limits.chain(early).filter(|&limit| limit < best.case.time_limit_s).collect();
+        let cases: Vec<Case<S::Schedule>> =
             limits.into_iter().map(|time_limit_s| Case { time_limit_s, ..best.case.clone() }).collect();
         let _ = self.try_cases(&cases);
     }
@@ -214,7 +220,7 @@ impl<S: Subject> Search<'_, S> {
     fn reduce(
         &mut self,
         items: impl Fn(&Recorded<S>) -> &Vec<(u64, Time)>,
-        flag: fn(&mut Case) -> &mut Option<Numbers>,
+        flag: fn(&mut Case<S::Schedule>) -> &mut Option<Numbers>,
     ) {
         let numbers = items(self.best()).iter().map(|&(number, _)| number).collect();
         ovid_checkers::shrink_list(numbers, self.session.jobs, |candidates| {
@@ -223,8 +229,11 @@ impl<S: Subject> Search<'_, S> {
                 *flag(&mut case) = Some(Numbers::of(numbers));
                 case
             };
-            let cases: Vec<Case> = candidates.iter().map(with).collect();
+            let cases: Vec<Case<S::Schedule>> = candidates.iter().map(with).collect();
             self.try_cases(&cases)
         });
     }
 }
+
+/// The first of the earlier ends that a long run gets.
+const EARLY_END_S: u64 = 20;

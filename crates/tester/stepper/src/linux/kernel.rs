@@ -208,6 +208,11 @@ impl<O> Kernel<O> {
         // Both draw from the schedule, so another order would change every run.
         let storage = Storage::new(files.clone(), &shared.schedule);
         let entropy = Random::new(shared.schedule.number());
+        match program.second_seed {
+            Some((crate::Randomness::Bytes, seed)) => entropy.0.set(seed),
+            Some((crate::Randomness::Turns, seed)) => shared.schedule.0.set(seed),
+            None => {}
+        }
         let kernel = Self {
             interceptor,
             private: Rc::new(private),

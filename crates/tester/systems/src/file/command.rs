@@ -4,8 +4,8 @@ use ovid_agent::sorted::SortedMap;
 use ovid_cluster::Server;
 use ovid_shell::{Command, unknown};
 
-use crate::document::{Item, Mistake};
-use crate::template::{self, Variables};
+use crate::file::document::{Item, Mistake};
+use crate::file::template::{self, Variables};
 
 /// The placeholders and the environment of one server's commands.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use ovid_images::image;
 
 use super::command::Scope;
 use super::{HOSTS_MAX, layout, server};
-use crate::document::{Mistake, Table};
+use crate::file::document::{Mistake, Table};
 
 /// Adds the spares to the file's other servers.
 pub(super) fn read(

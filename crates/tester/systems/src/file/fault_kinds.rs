@@ -5,7 +5,7 @@ use ovid_cluster::{Custom, Kind, Server};
 use ovid_shell::unknown;
 
 use super::command::Scope;
-use crate::document::{Item, Mistake, Table};
+use crate::file::document::{Item, Mistake, Table};
 
 /// The entries of a list of faults.
 pub(super) fn list(item: Option<Item<'_>>, custom: &[Custom]) -> Result<Vec<Kind>, Mistake> {

@@ -10,8 +10,8 @@ use ovid_images::image::Images;
 use super::command::{Scope, expand};
 use super::lines::check_lines;
 use super::{Group, Permissions, SERVERS_MAX, is_general, layout, role_keys, server, services};
-use crate::document::{Item, Mistake, Table};
-use crate::template::{self, Variables};
+use crate::file::document::{Item, Mistake, Table};
+use crate::file::template::{self, Variables};
 
 /// The servers of a file, from its roles and from its Compose project.
 pub(super) struct Fleet {

@@ -7,7 +7,7 @@ use ovid_images::compose::default_files;
 use ovid_shell::parent;
 use serde_json::json;
 
-use crate::document;
+use crate::file::document;
 
 /// The Compose file in the folder of a system file.
 pub(crate) fn compose_beside(file: &Path) -> Option<PathBuf> {

@@ -8,8 +8,8 @@ use ovid_cluster::{Layout, hosts};
 use super::Group;
 use super::command::expand;
 use super::services::Member;
-use crate::document::{Item, Mistake, Table};
-use crate::template::Variables;
+use crate::file::document::{Item, Mistake, Table};
+use crate::file::template::Variables;
 
 pub(super) fn read(top: &Table<'_>, roles: &[Group<'_>], members: &[Member<'_>]) -> Result<Layout, Mistake> {
     let mut layout = Layout {
@@ -218,13 +218,13 @@ fn is_reserved(name: &str) -> bool {
 fn is_host_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|it: char| it.is_ascii_alphabetic())
-        && name.chars().all(crate::template::is_in_name)
+        && name.chars().all(crate::file::template::is_in_name)
         && !name.split('.').any(str::is_empty)
 }
 
 fn date(item: Item<'_>) -> Result<u64, Mistake> {
     let text = item.text().unwrap_or(item.spelling());
-    crate::date::parse(text).map_err(|why| item.mistake(format!("`date` {why}")))
+    crate::file::date::parse(text).map_err(|why| item.mistake(format!("`date` {why}")))
 }
 
 /// The keys under `[servers]`.

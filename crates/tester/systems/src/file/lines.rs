@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ovid_shell::{Word, commands, is_executable, program};
 
-use crate::document::{Item, Mistake};
+use crate::file::document::{Item, Mistake};
 
 /// `base` is the folder of the file.
 pub(super) fn check_lines<'a>(items: impl IntoIterator<Item = Item<'a>>, base: &Path) -> Result<(), Mistake> {

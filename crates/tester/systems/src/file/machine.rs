@@ -2,7 +2,7 @@
 
 use ovid_search::{Machine, Source};
 
-use crate::document::{Mistake, Table};
+use crate::file::document::{Mistake, Table};
 
 /// The machines on which a system may run.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use ovid_images::container::Container;
 
 use super::command::{Scope, expand};
 use super::{TIMEOUTS, fault_kinds, seconds};
-use crate::document::{Item, Mistake, Table};
+use crate::file::document::{Item, Mistake, Table};
 
 pub(super) fn read(
     id: u32,

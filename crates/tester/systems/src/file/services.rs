@@ -14,7 +14,7 @@ use ovid_shell::{Command, unknown};
 use super::command::{Scope, expand};
 use super::test::LOAD_KEYS;
 use super::{Group, HOSTS_MAX, System, fault_kinds, server};
-use crate::document::{Item, Mistake, Table};
+use crate::file::document::{Item, Mistake, Table};
 
 /// What reading a file may do beyond that.
 #[derive(Clone, Copy, Default)]

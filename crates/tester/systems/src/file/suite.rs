@@ -6,7 +6,7 @@ use ovid_suites::{Phase, Suite};
 use regex_lite::{Regex, RegexBuilder};
 
 use super::command::Scope;
-use crate::document::{Item, Mistake, Table};
+use crate::file::document::{Item, Mistake, Table};
 
 pub(super) fn read(table: &Table<'_>, scope: &Scope) -> Result<Option<Suite>, Mistake> {
     let command = |item: Item<'_>| match scope.line(item)? {

@@ -13,7 +13,7 @@ pub(super) use self::templates::Finder;
 use super::command::Scope;
 use super::lines::check_lines;
 use super::suite;
-use crate::document::{Item, Mistake, Table};
+use crate::file::document::{Item, Mistake, Table};
 
 #[derive(Debug, Default)]
 pub(crate) struct Test {

@@ -11,7 +11,7 @@ use ovid_maelstrom::run::Settings;
 use ovid_shell::unknown;
 
 use super::WORKLOAD_KEYS;
-use crate::document::{Item, Mistake, Table};
+use crate::file::document::{Item, Mistake, Table};
 
 /// `clients` are the ids of the servers that have one. Without any, there is no workload.
 pub(super) fn options(

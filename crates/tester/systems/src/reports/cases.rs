@@ -4,8 +4,8 @@ use ovid_checkers::history::Validity;
 use ovid_suites::totals::{self, Verdict};
 
 use super::{Outcome, Summary};
-use crate::junit::{self, Status};
-use crate::saved::Check;
+use crate::reports::junit::{self, Status};
+use crate::search::saved::Check;
 
 impl Outcome {
     pub(super) fn junit(&self, tests: &[totals::Total<'_>]) -> junit::Report {
@@ -19,7 +19,7 @@ impl Outcome {
         }
         let mut suites = vec![junit::Suite { name: self.file.clone(), cases }];
         let tests: Vec<_> = tests.iter().map(junit_of_test).collect();
-        let saved = self.saved.iter().map(Check::junit).collect();
+        let saved = self.saved.iter().map(junit_of_saved).collect();
         for (kind, cases) in [("tests", tests), ("saved failures", saved)] {
             if !cases.is_empty() {
                 suites.push(junit::Suite { name: format!("{kind} of {}", self.file), cases });
@@ -39,6 +39,15 @@ impl Outcome {
             ("replay the seed for its report".to_owned(), replay.clone().unwrap_or_default())
         };
         junit::Case { name: format!("seed {seed}"), status: (*valid).into(), message, details }
+    }
+}
+
+fn junit_of_saved(check: &Check) -> junit::Case {
+    junit::Case {
+        name: check.file.clone(),
+        status: check.validity().map_or(Status::Skipped, Into::into),
+        message: check.message.clone(),
+        details: check.replay.clone().unwrap_or_default(),
     }
 }
 

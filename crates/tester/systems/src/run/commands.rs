@@ -23,8 +23,8 @@ use ovid_suites::{Expiry, Failure, Part, Phase};
 use serde_json::json;
 
 use super::{Control, Tester};
-use crate::evidence::{FailedTries, exchanged};
-use crate::file::{CHECKS, Driver, Role, Test};
+use crate::file::{CHECKS, Driver, Role, Test, USUAL_TIME_LIMIT_S};
+use crate::run::evidence::{FailedTries, exchanged};
 
 /// What the drivers of a run share.
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(super) struct Drivers {
     /// How many there are, and how many of them have not finished.
     count: u64,
     left: Cell<u64>,
-    /// If suites are the only load, the number of those that have not finished.
+    /// The number of suites among those.
     suites_left: Cell<usize>,
     /// The number of a folder's parallel and serial drivers that run, and whether a serial one has the turn.
     running: Cell<u32>,
@@ -92,8 +92,7 @@ impl<'a> Tester<'a> {
     pub(super) fn start_drivers(&self, selection: Selection) -> Rc<Drivers> {
         let (system, seed) = (self.system, self.seed);
         let (all, mut rng) = (system.test.drivers(seed), Rng::new(seed ^ 1 << 62));
-        let suites_left =
-            if system.has_only_suites(seed) { all.iter().filter(|it| it.is_suite()).count() } else { 0 };
+        let suites_left = all.iter().filter(|it| it.is_suite()).count();
         let count = all.len() as u64;
         let drivers = Rc::new(Drivers {
             has_faults: !selection.omits_all_faults()
@@ -107,7 +106,29 @@ impl<'a> Tester<'a> {
         for (host, driver) in (CHECKER + 1..).zip(all) {
             self.spawn(self.clone().drive(host, driver, Rc::clone(&drivers), rng.fork()));
         }
+        if system.has_only_suites(seed) || self.lasts_as_long_as_suites() {
+            self.spawn(self.clone().end_faults_after_suites(Rc::clone(&drivers)));
+        }
         drivers
+    }
+
+    /// Any other load gets its usual time too, and the end of a long fault.
+    async fn end_faults_after_suites(self, drivers: Rc<Drivers>) -> anyhow::Result<()> {
+        let usual_end = self.now() + Duration::from_secs(USUAL_TIME_LIMIT_S);
+        self.wait(FOREVER, |_| drivers.suites_left.get() == 0).await;
+        if self.system.has_only_suites(self.seed) {
+            self.await_end_of_gap_faults().await;
+        } else {
+            self.sleep_until(usual_end).await;
+            self.await_end_of_long_faults().await;
+        }
+        self.cluster().set_calm_until(FOREVER);
+        Ok(())
+    }
+
+    /// Whether the user has left it to the suites how long the faults last.
+    pub(super) fn lasts_as_long_as_suites(&self) -> bool {
+        self.system.follows_suites && self.time_limit.as_secs() == self.system.time_limit_s
     }
 
     /// Waits for the drivers, and then runs the final checks one after the other.
@@ -270,11 +291,7 @@ impl<'a> Tester<'a> {
             drivers.running.update(|running| running - u32::from(is_counted));
             drivers.is_reserved.update(|is_reserved| is_reserved && !is_serial);
         }
-        if driver.is_suite() && drivers.suites_left.replace(drivers.suites_left.get().saturating_sub(1)) == 1
-        {
-            self.await_end_of_chosen().await;
-            self.cluster().set_calm_until(FOREVER);
-        }
+        drivers.suites_left.update(|left| left - usize::from(driver.is_suite()));
         drivers.left.update(|left| left - 1);
         self.cluster().wake();
         Ok(())
@@ -333,6 +350,9 @@ impl<'a> Tester<'a> {
         self.cluster().record("sent", &json!({"server": host, "text": command.text}));
         let is_calm_case = self.system.faults().is_empty() && part.is_some_and(Part::is_case);
         let has_faults = turn != Turn::Preparation && !is_calm_case;
+        if matches!(turn, Turn::Request(_)) && self.lasts_as_long_as_suites() {
+            self.end_faults_if_stuck(host, part, began).await?;
+        }
         self.wait(FOREVER, |cluster| !cluster.is_running(host) || cluster.is_healed() || !has_faults).await;
         let expiry = self.await_end(host, part, began).await?;
         let overdue = expiry.map(|expiry| self.describe_expiry(expiry));

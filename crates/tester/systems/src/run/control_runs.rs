@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
-use ovid_search::{Case, Exact, Numbers, Trial};
+use ovid_search::Numbers;
 
-use super::{Control, Recording, stages};
-use crate::evidence::{Answers, FailedTries};
+use super::{Control, Recording, Trial, stages};
 use crate::file::System;
+use crate::run::evidence::{Answers, FailedTries};
+use crate::schedule::{Case, Schedule};
 
 struct Controls<'a> {
     system: &'a System,
@@ -53,7 +54,7 @@ impl Controls<'_> {
         let Some((_, description)) = answers.lasting.first() else { return Ok(None) };
         let mut case = self.original.case.clone();
         case.selection.faults = Some(Numbers::of(&[]));
-        (case.crash_points, case.exact, case.steering) = (Vec::new(), Exact::default(), None);
+        (case.schedule, case.reseed) = (Schedule::default(), None);
         let control = self.run(case, &Control::WithoutFaults)?;
         let is_usual =
             answers.lasting.iter().any(|(digest, _)| control.evidence.answers.usual.contains(digest));

@@ -17,8 +17,8 @@ use ovid_suites::Failure;
 use super::answers::Answer;
 use super::commands::{Launched, Turn, failure_of};
 use super::{Control, Tester};
-use crate::evidence::exchanged;
 use crate::file::Role;
+use crate::run::evidence::exchanged;
 
 impl<'a> Tester<'a> {
     /// The commands that can show the recovery. There are none if answers prove nothing in this run, as in a

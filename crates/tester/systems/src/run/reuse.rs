@@ -1,6 +1,6 @@
 //! Gives each run its cluster, and lets the runs of one thread share what they have in common.
 //!
-//! Some [seeds](paces::seeds_of_start) start their servers in the same way, and differ only from the moment
+//! Some [seeds](starts::seeds_of_start) start their servers in the same way, and differ only from the moment
 //! when those are ready. The crash points of a seed and the attempts at shrinking it agree for longer. All of
 //! them use one [`Journal`].
 //!
@@ -18,10 +18,13 @@ use std::sync::atomic::Ordering;
 use ovid_agent::text::print_note;
 use ovid_cluster::{CAPTURE, Cluster, Fault, Hosts};
 use ovid_engine::{CallLog, Engine, Journal, Settings};
-use ovid_search::{Agent, Case, Machine, Trial};
+use ovid_search::{Agent, Machine};
 
+use super::Trial;
 use crate::file::System;
-use crate::{machines, paces};
+use crate::run::machines;
+use crate::run::starts;
+use crate::schedule::Case;
 
 /// Everything that decides how the servers start.
 #[derive(PartialEq)]
@@ -57,8 +60,8 @@ pub(super) fn cluster<'a>(
 ) -> anyhow::Result<Cluster<'a>> {
     // A person at a debugger must not see the run begin again.
     let tracks_all_writes = system.needs_tracking.load(Ordering::Relaxed) || trial.visit.is_some();
-    let seed = paces::seeds_of_start(system, trial.case.seed).start;
-    let machine = paces::start_of(system, seed).map(|_| machines::of(system, &trial.case));
+    let seed = starts::seeds_of_start(system, trial.case.seed).start;
+    let machine = starts::start_of(system, seed).map(|_| machines::of(system, &trial.case));
     let start = Start { seed, machine, skews: skews.to_vec(), agent: trial.agent, tracks_all_writes };
     let mut cluster = restore_or_create(system, trial, start)?;
     if tracks_all_writes {
@@ -103,10 +106,10 @@ fn restore_or_create<'a>(system: &'a System, trial: &Trial<'_>, start: Start) ->
 
 /// Whether other runs are likely to have the start of this case. A snapshot is too costly to take otherwise.
 fn is_start_needed_again(system: &System, case: &Case) -> bool {
-    let seeds = paces::seeds_of_start(system, case.seed);
-    let is_variation = case.steering.is_some()
-        || !case.crash_points.is_empty()
-        || case.exact.probes.is_some()
+    let seeds = starts::seeds_of_start(system, case.seed);
+    let is_variation = case.schedule.attempt.is_some()
+        || case.schedule.has_gaps()
+        || case.schedule.probes.is_some()
         || case.selection.requests.is_some()
         || case.selection.faults.is_some() && !case.selection.omits_all_faults();
     seeds.end.wrapping_sub(seeds.start) > 1 || is_variation

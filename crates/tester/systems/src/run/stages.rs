@@ -10,20 +10,18 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 use ovid_cluster::hosts::CLIENTS;
-use ovid_cluster::{Executor, Kind, News, Observations};
+use ovid_cluster::{Executor, News, Observations};
 use ovid_engine::{Debugging, Notice};
 use ovid_maelstrom::run::{Output, Phase, Run};
-use ovid_search::{CHOSEN_CRASH, Case, Entry, LONGEST_HOLD, Selection, Symptom, Tape, Threads, Trial};
+use ovid_search::{Entry, LONGEST_HOLD, Symptom, Tape, Threads};
 use ovid_suites::TestResult;
 
 use super::commands::{COMMANDS, Drivers};
-use super::injection::Schedule;
-use super::{Control, Recording, Tester, reuse, verdict, workload};
-use crate::attempt::Attempt;
-use crate::evidence::{Evidence, Traffic};
-use crate::exact::ExactFault;
+use super::{Control, Recording, Tester, Trial, reuse, verdict, workload};
 use crate::file::System;
-use crate::{faults, paces};
+use crate::run::evidence::{Evidence, Traffic};
+use crate::run::starts;
+use crate::schedule::{self, Case, GAP_FAULT};
 
 struct Stages<'a> {
     system: &'a System,
@@ -34,8 +32,10 @@ struct Stages<'a> {
     is_restored: bool,
     workload: Option<Run>,
     stage: Stage,
-    /// Until the load begins.
-    plan: Option<(Schedule, Selection)>,
+    /// Whether it only looks for a failure, and is not shown if it has none.
+    is_one_of_many: bool,
+    /// All its faults, until the load begins.
+    entries: Vec<schedule::Entry>,
     drivers: Rc<Drivers>,
     now: Time,
     /// The start of the load.
@@ -110,7 +110,7 @@ pub(super) fn record(
     (recording.is_restored, recording.work) = (is_restored, work);
     recording.began = began.unwrap_or(now);
     seen.faults.iter_mut().for_each(|(_, at)| *at = recording.began.max(*at));
-    // The faults at crash points share their number.
+    // The faults in gaps share their number.
     seen.faults.dedup_by_key(|&mut (number, _)| number);
     recording.happened.faults = seen.faults;
     recording.happened.requests = workload.map_or_default(|run| run.happened().requests);
@@ -122,27 +122,14 @@ pub(super) fn record(
 impl<'a> Stages<'a> {
     fn start(system: &'a System, trial: &Trial<'_>, control: Option<&Control>) -> anyhow::Result<Self> {
         let case = &trial.case;
-        let (time_limit, attempt) = (Duration::from_secs(case.time_limit_s), Attempt::of(case));
-        let mut faults = match &attempt {
-            Some(attempt) => attempt.skews.clone(),
-            None => faults::plan(system, case.seed, time_limit),
-        };
-        let times = faults.iter().filter(|fault| fault.kind != Kind::ClockSkew).map(|fault| fault.at_us);
-        let first_us = times.min().unwrap_or(0);
-        faults.retain(|fault| case.selection.keeps_fault(fault.number));
-        let skews: Vec<_> = faults.iter().filter(|fault| fault.kind == Kind::ClockSkew).cloned().collect();
-        let first_number = skews.last().map_or(1, |it| it.number + 1);
-        let exact_faults = ExactFault::read_all(system, case.seed, &case.exact.faults, first_number)?;
+        let entries = schedule::entries_of(system, case);
+        let skews = schedule::skews_in(&entries);
         let cluster = reuse::cluster(system, trial, &skews).context("cannot prepare the servers' hosts")?;
         let is_restored = cluster.engine.is_repeating();
         let executor = Executor::new(cluster);
         let tester = Tester::new(executor.context.clone(), system, trial, control.cloned());
         tester.skew_clocks(&skews);
         tester.spawn(tester.clone().boot());
-        let (crash_points, is_one_of_many) = (case.kept_crash_points().to_vec(), trial.has_successors);
-        let exact = (case.exact.clone(), exact_faults);
-        let schedule =
-            Schedule { faults, first_us, time_limit, crash_points, attempt, exact, is_one_of_many };
         Ok(Self {
             system,
             executor,
@@ -151,7 +138,8 @@ impl<'a> Stages<'a> {
             is_restored,
             workload: workload::start(system, case),
             stage: Stage::StartingServers,
-            plan: Some((schedule, case.selection.clone())),
+            is_one_of_many: trial.has_successors,
+            entries,
             drivers: Rc::default(),
             now: Time::ZERO,
             began: None,
@@ -208,9 +196,9 @@ impl<'a> Stages<'a> {
             (Stage::StartingClients, None | Some(Phase::Loading { .. })) => {
                 self.count_traffic();
                 self.hold_threads(self.system.longest_hold());
-                let (schedule, selection) = self.plan.take().expect("the load begins only once");
-                tester.spawn(tester.clone().inject_all(schedule));
-                self.drivers = tester.start_drivers(selection);
+                let entries = std::mem::take(&mut self.entries);
+                tester.spawn(tester.clone().inject_all(self.case.clone(), entries, self.is_one_of_many));
+                self.drivers = tester.start_drivers(self.case.selection.clone());
                 if self.system.probes_ports {
                     tester.spawn(tester.context.clone().exercise_ports());
                 }
@@ -358,8 +346,7 @@ impl<'a> Stages<'a> {
             preemption.is_for_suite = true;
             preemption.has_stalls = self.system.may_stall(self.case.seed);
         }
-        if let (Some(preemption), Some(attempt)) = (&mut preemption, Attempt::of(&self.case)) {
-            preemption.seed = attempt.seed;
+        if let (Some(preemption), Some(attempt)) = (&mut preemption, &self.case.schedule.attempt) {
             preemption.focus = attempt.focus;
             preemption.strategy = attempt.strategy;
         }
@@ -389,11 +376,13 @@ impl<'a> Stages<'a> {
 
     fn evidence(&self, seen: &mut Observations) -> Evidence {
         let mut evidence = Evidence { has_started: self.began.is_some(), ..Evidence::default() };
-        evidence.start = paces::start_of(self.system, self.case.seed);
+        evidence.start = starts::start_of(self.system, self.case.seed);
         let run = self.workload.as_ref();
         evidence.count_traffic(&run.map_or_default(Run::present), &self.marks);
         evidence.add(self.system, seen, &mut self.tester.log(), &self.marks);
         evidence.calls = self.tester.watchers().calls.take().unwrap_or_default().into();
+        evidence.schedule = std::mem::take(&mut self.tester.watchers().begun);
+        evidence.unsynced = std::mem::take(&mut seen.unsynced);
         evidence.trail = self.tester.watchers().trail.take().unwrap_or_default().into();
         if let Some(reads) = run.and_then(Run::final_reads) {
             (evidence.final_rounds, evidence.final_seconds) = (reads.rounds, reads.took.as_secs_f64());
@@ -419,8 +408,8 @@ impl<'a> Stages<'a> {
         evidence.gaps = survey.gaps.into();
         let (log, is_saved) = (self.tester.log(), self.tester.cluster().engine.is_saved());
         // A fault for datagrams may have met none.
-        let hits = seen.hits.iter().filter(|&&(number, _)| number == CHOSEN_CRASH).count();
-        evidence.crash_points_tried = if hits == self.case.kept_crash_points().len() { hits } else { 0 };
+        let hits = seen.hits.iter().filter(|&&(number, _)| number == GAP_FAULT).count();
+        evidence.crash_points_tried = if hits == self.case.schedule.gaps().count() { hits } else { 0 };
         evidence.work_after_point =
             if is_saved { work.saturating_sub(log.work_at_point.unwrap_or_default()) } else { work };
     }

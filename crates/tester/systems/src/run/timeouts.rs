@@ -2,7 +2,7 @@
 //! other command a fixed timeout.
 
 use ovid_agent::time::Time;
-use ovid_cluster::hosts;
+use ovid_cluster::{Cluster, FOREVER, hosts};
 use ovid_engine::NamedHost;
 use ovid_shell::Command;
 use ovid_suites::{Expiry, Part, Timeouts, Watchdog};
@@ -19,16 +19,41 @@ impl Tester<'_> {
         part: Option<&Part>,
         began: Time,
     ) -> anyhow::Result<Option<Expiry>> {
+        self.watch(host, part, began, |cluster| !cluster.is_running(host)).await
+    }
+
+    /// Ends the time for faults if a command would time out under them. It may need their end to continue.
+    pub(super) async fn end_faults_if_stuck(
+        &self,
+        host: u32,
+        part: Option<&Part>,
+        began: Time,
+    ) -> anyhow::Result<()> {
+        let is_over = |cluster: &Cluster<'_>| !cluster.is_running(host) || cluster.is_healed();
+        self.watch(host, part, began, is_over).await?;
+        if !is_over(&self.cluster()) {
+            self.cluster().set_calm_until(FOREVER);
+        }
+        Ok(())
+    }
+
+    async fn watch(
+        &self,
+        host: u32,
+        part: Option<&Part>,
+        began: Time,
+        is_over: impl Fn(&Cluster<'_>) -> bool,
+    ) -> anyhow::Result<Option<Expiry>> {
         let watched = self.suite().zip(part);
         let Some((suite, part)) = watched.filter(|(suite, part)| part.has_watchdog(suite)) else {
-            self.wait(self.now() + self.system.test.timeout, |cluster| !cluster.is_running(host)).await;
+            self.wait(self.now() + self.system.test.timeout, |cluster| is_over(cluster)).await;
             return Ok(None);
         };
         let mut watchdog = Watchdog::new(self.timeouts(), began, self.now());
         loop {
-            self.wait(watchdog.due(), |cluster| !cluster.is_running(host)).await;
+            self.wait(watchdog.due(), |cluster| is_over(cluster)).await;
             let cluster = self.cluster();
-            if !cluster.is_running(host) {
+            if is_over(&cluster) {
                 return Ok(None);
             }
             // The journal would keep a copy of the results for each check.
@@ -88,8 +113,11 @@ impl Tester<'_> {
     fn timeouts(&self) -> Timeouts {
         let system = self.system;
         // Without a file, only the flag can allow a slow test.
-        let test =
-            if system.has_file { system.test.timeout } else { system.test.timeout.max(self.time_limit) };
+        let test = if system.has_file || self.lasts_as_long_as_suites() {
+            system.test.timeout
+        } else {
+            system.test.timeout.max(self.time_limit)
+        };
         let timeouts = Timeouts::new(test, system.has_servers());
         // While its tests may fail, nothing is lost by ending it.
         if self.log().running_part.is_none() { Timeouts { silence: test, ..timeouts } } else { timeouts }

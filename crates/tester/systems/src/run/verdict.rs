@@ -9,8 +9,8 @@ use ovid_search::{End, Report, Tape};
 use serde_json::{Value, json};
 
 use super::{Recording, workload};
-use crate::evidence::Evidence;
 use crate::file::System;
+use crate::run::evidence::Evidence;
 
 /// The report on a recorded run, and its workload as it was at the end.
 pub(crate) fn review(system: &System, recording: &Recording) -> (Report, Option<Run>) {

@@ -5,9 +5,9 @@ use ovid_agent::time::Time;
 use ovid_cluster::Sign;
 use ovid_maelstrom::results::report::total;
 use ovid_maelstrom::run::Run;
-use ovid_search::Case;
 
 use crate::file::System;
+use crate::schedule::Case;
 
 /// The workload of a case before its first input, if the system has one.
 pub(crate) fn start(system: &System, case: &Case) -> Option<Run> {

@@ -70,6 +70,7 @@ impl Nodes<'_> {
 
 impl Subject for Nodes<'_> {
     type Evidence = Reports;
+    type Schedule = ();
 
     fn choices(&self) -> Choices {
         Choices { requests: true, faults: !self.options.run.faults.is_empty() }

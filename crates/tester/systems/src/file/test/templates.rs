@@ -9,8 +9,8 @@ use ovid_cluster::{Server, TEMPLATES};
 use ovid_shell::{Command, quoted, unknown};
 
 use super::Role;
-use crate::document::{Item, Mistake};
 use crate::file::command::Scope;
+use crate::file::document::{Item, Mistake};
 
 /// Finds the templates in containers.
 pub(in crate::file) struct Finder<'a> {

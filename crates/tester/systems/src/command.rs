@@ -1,0 +1,310 @@
+//! What `ovid test` does, from its flags to its exit status.
+//!
+//! It prepares the [`folders`] and takes the [`container_count`], runs the saved failures and the seeds, and
+//! judges a suite's [`flakiness`]. With a flag for [`debugging`], a person visits one run instead.
+
+mod container_count;
+mod debugging;
+mod flakiness;
+mod folders;
+
+use std::hash::{Hash as _, Hasher as _};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use ovid_checkers::history::Validity;
+use ovid_engine::FixedHasher;
+use ovid_images::image;
+use ovid_search::{Found, Reached, Scratch, Shard, digest_of_files, real_now};
+use ovid_shell::parent;
+use ovid_suites::Catalog;
+
+use crate::args::{SystemArgs, secrets};
+use crate::explanation::{causes, linux};
+use crate::file::{self, example, outline};
+use crate::reports::coverage::Reach;
+use crate::reports::notices::Notices;
+use crate::reports::{self, Outcome, Plan, Summary, results};
+use crate::run::evidence::Shortfall;
+use crate::run::replay;
+use crate::run::{Recording, Session};
+use crate::schedule::{Case, exact};
+use crate::search::saved;
+use crate::search::sweep::{BetweenSeeds, Tally};
+
+/// `files` are the embedded files with their paths in the repository.
+pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCode> {
+    env_logger::try_init().ok();
+    let mut args = args.resolved();
+    let result = secrets::restore_command(&mut args).and_then(|()| dispatch(&args, files));
+    if args.costs {
+        ovid_search::print_costs();
+    }
+    // Status 1 must mean that the system is wrong.
+    Ok(ovid_search::exit_code(result.unwrap_or_else(|error| {
+        reports::tell_grader(&args, &error);
+        let error = secrets::redact_error(&secrets::redaction(&args, None), error);
+        ovid_agent::text::print_note(&ovid_agent::text::printable(&format!("ovid: {error:#}"), "\n\t"));
+        Validity::Unknown
+    })))
+}
+
+fn dispatch(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<Validity> {
+    if let Some(flag) = args.debugging.flag() {
+        debugging::test(args, flag).map(|()| Validity::Unknown)
+    } else if args.init {
+        example::init(files, args.example.as_deref(), &args.file).map(|()| Validity::Valid)
+    } else if let Some(days) = args.prune_images {
+        image::prune(Duration::from_secs(86_400 * u64::from(days))).map(|()| Validity::Valid)
+    } else if args.only_unpack {
+        image::unpack_all(&args.images).map(|()| Validity::Valid)
+    } else if args.only_outline {
+        outline::print().map(|()| Validity::Valid)
+    } else if args.only_build {
+        let build = |system: file::System| {
+            ovid_suites::build(system.test.build.as_ref(), &parent(&args.file).canonicalize()?)
+        };
+        args.system().and_then(build).map(|()| Validity::Valid)
+    } else if args.only_compile {
+        prepare(args).map(|_| Validity::Valid)
+    } else if args.on_linux {
+        // The grader judges the results.
+        prepare(args).and_then(|it| linux::print(&it.system, &it.base, &it.stop)).map(|()| Validity::Unknown)
+    } else {
+        reports::clear(args).and_then(|()| {
+            let result = if args.merge.is_empty() {
+                with_session(args, run_seeds)
+            } else {
+                let redaction = secrets::redaction(args, None);
+                Outcome::merge(&args.merge)
+                    .and_then(|mut it| it.publish(args, redaction).map(|()| it.validity()))
+            };
+            result.inspect_err(|error| reports::write_error(args, error))
+        })
+    }
+}
+
+/// A system that has been read and built.
+struct Prepared {
+    system: file::System,
+    /// The folder of its file.
+    base: PathBuf,
+    scratch: Scratch,
+    stop: Arc<AtomicBool>,
+}
+
+fn prepare(args: &SystemArgs) -> anyhow::Result<Prepared> {
+    if args.for_grader {
+        ovid_search::hide_from_programs()?;
+        ovid_search::watch_time_limit()?;
+    }
+    let (mut system, stop) = (args.system()?, ovid_search::stop_on_signals()?);
+    secrets::attach(args, &mut system)?;
+    let (scratch, base) = (Scratch::new(&args.store)?, parent(&args.file).canonicalize()?);
+    ovid_suites::build(system.test.build.as_ref(), &base)?;
+    if let Some(suite) = &mut system.test.suite {
+        suite.prepare(&base, scratch.path())?;
+    }
+    Ok(Prepared { system, base, scratch, stop })
+}
+
+fn with_session<T>(
+    args: &SystemArgs,
+    work: fn(&SystemArgs, &Session<'_>) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let Prepared { mut system, scratch, stop, .. } = prepare(args)?;
+    folders::attach(args, &mut system, scratch.path())?;
+    let mut args = args.clone();
+    args.tests = secrets::restored(&system.redaction, &args.tests)?;
+    container_count::take(&args, &mut system, &stop)?;
+    let session = Session::new(args.settings(&system), &system, scratch, &stop)?;
+    work(&args, &session).map_err(|error| secrets::redact_error(&system.redaction, error))
+}
+
+/// Also publishes the outcome.
+fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validity> {
+    let system = session.subject;
+    let (seeds, Shard { index, count }) = (args.search(), args.shard);
+    ensure!(seeds.own_count() > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
+    let (catalog, notices) = (Catalog::default(), Notices::default());
+    // Otherwise the report follows at once.
+    let has_later_work = args.seed_count() > 1 || !session.settings.shrink_limit.is_zero();
+    let summarise = |run: &Recording| {
+        if has_later_work {
+            notices.announce(args, system, run);
+        }
+        Summary::of(args, system, &catalog, run)
+    };
+
+    let (checks, recurrence) = saved::check_all(args, session)?;
+    let (mut summaries, mut runs, mut remarks) = (Vec::new(), None, Vec::new());
+    let (mut reached, mut tally) = (Reached::default(), Tally::default());
+    if !args.saved.replaces_seeds()
+        && recurrence.as_ref().is_none_or(|it| continues_after(session, args, &it.run))
+    {
+        let (all, recording, repeated) = if args.seed_count() == 1 {
+            let (recording, repeated) = run_one(args, session, &mut remarks)?;
+            if args.coverage.is_some() {
+                reached = session.measure(&recording.case)?;
+            }
+            (vec![summarise(&recording)], recording, repeated)
+        } else {
+            let found;
+            (found, tally) = search(args, session, summarise)?;
+            reached = found.reached;
+            (found.summaries, found.shown, found.repeated)
+        };
+        summaries = all;
+        runs = Some((recording, repeated));
+    }
+    let with_breakpoint = recurrence
+        .as_ref()
+        .map(|it| &it.run)
+        .or(runs.as_ref().map(|it| &it.0))
+        .and_then(Recording::case_with_breakpoint);
+    let (steady, ranking) = match &mut runs {
+        Some(shown) => flakiness::judge(args, session, shown, &mut summaries)?,
+        None => Default::default(),
+    };
+    let has_failed =
+        |run: &Recording| run.validity == Validity::Invalid || run.evidence.linux_differs.is_some();
+    if let Some((recording, repeated)) = runs.as_mut().filter(|(run, _)| has_failed(run)) {
+        if steady.explains(&recording.evidence) {
+            remarks.push(NOT_FLAKY.to_owned());
+        } else {
+            remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), &checks)?);
+        }
+    } else if let Some(saved::Recurrence { mut run, mut repeated, remark }) = recurrence {
+        summaries.push(summarise(&run));
+        let narrowed = causes::Narrowed::of(session, (&run, repeated.as_ref()));
+        causes::conclude(session, (&mut run, &mut repeated), narrowed);
+        remarks.push(remark);
+        runs = Some((run, repeated));
+    }
+    let mut outcome = Outcome::new(args, system, plan(args, session), summaries, checks, tally);
+    (outcome.steady, outcome.ranking) = (steady, ranking);
+    outcome.coverage = Reach::new(&reached, seeds.first, parent(&args.file), args.coverage.is_some());
+    if let Some((recording, repeated)) = &runs
+        && (args.seed_count() == 1 || args.syscall_log || recording.validity != Validity::Valid)
+    {
+        let runs = (recording, repeated.as_ref());
+        outcome.shown = Some(results::write(args, session, runs, remarks.into_iter(), &outcome.gaps())?);
+    }
+    outcome.publish(args, system.redaction.clone())?;
+    session.visit_breakpoints(with_breakpoint, args.for_grader);
+    Ok(outcome.validity())
+}
+
+/// Runs the seeds, and the sweep between them.
+fn search(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    summarise: impl Fn(&Recording) -> Summary + Sync,
+) -> anyhow::Result<(Found<Summary, Recording>, Tally)> {
+    let seeds = args.search();
+    let mut between = BetweenSeeds::new(session, seeds.first, seeds.shard, args.crash_points);
+    let mut resume = |passed: &mut [Summary], deadline| {
+        let before = between.sweep.runs;
+        let failure =
+            between.resume(passed.iter_mut().filter_map(|it| it.passed.take()).collect(), deadline)?;
+        if let Some(last) = passed.last_mut() {
+            last.evidence.crash_points_tried += between.sweep.runs - before;
+        }
+        Ok(failure)
+    };
+    let sweep = session.subject.is_swept.then_some(&mut resume as _);
+    let began = real_now();
+    let mut found = session.search(&seeds, &summarise, |run| continues_after(session, args, run), sweep)?;
+    if args.fail_fast
+        && let Some(rest) = seeds.after(found.summaries.len(), real_now().duration_since(began))
+        && flakiness::is_last_excused(args, session, &found.summaries)?
+    {
+        let later = session.search(&rest, &summarise, |_| true, None)?;
+        found.summaries.extend(later.summaries);
+    }
+    Ok((found, between.sweep.tally()))
+}
+
+/// Whether more seeds follow a failure. Only they can show how often a test fails, and whether others do.
+fn continues_after(session: &Session<'_>, args: &SystemArgs, run: &Recording) -> bool {
+    let has_tests = !run.evidence.tests.is_empty()
+        || session.subject.test.suite.as_ref().is_some_and(|it| !it.is_implied);
+    // A refused call leaves a failure inconclusive, but the other tests still get their rates.
+    let has_failed = run.validity == Validity::Invalid
+        || run.is_complete && run.evidence.failed_tests().any(|test| test.refusal.is_some());
+    has_failed && has_tests && !args.fail_fast && !session.is_stopped()
+}
+
+/// The one case that the flags name. For a saved failure without `--attempt`, that takes a search.
+fn chosen_case(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Case> {
+    if let Some(path) = &args.saved.path {
+        return saved::chosen_case(args, session, path);
+    }
+    let (system, mut case) = (session.subject, session.case(args.seed.unwrap_or(1)));
+    case.reseed = args.reseed;
+    case.schedule.entries = exact::read_all(system, case.seed, &args.fault)?;
+    for point in &args.crash_point {
+        let entry = point.entry(system).with_context(|| format!("--crash-point {point}: {NOT_ALLOWED}"))?;
+        case.schedule.entries.push(entry);
+    }
+    Ok(case)
+}
+
+/// Returns the run that the flags name, and its rerun.
+fn run_one(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    remarks: &mut Vec<String>,
+) -> anyhow::Result<(Recording, Option<Recording>)> {
+    let case = chosen_case(args, session)?;
+    // A grader lets a run shrink only when a cause is asked for.
+    let is_enough = args.for_grader && session.settings.shrink_limit.is_zero();
+    let (mut recording, repeated) =
+        if is_enough { (session.run_once(&case)?, None) } else { session.run_twice(&case)? };
+    let mut difference = replay::difference(args, session.subject, &recording)
+        .map(|why| why + &saved::advice(args, session.subject).unwrap_or_default());
+    if recording.evidence.crash_points_tried == 0 && !args.crash_point.is_empty() {
+        difference.get_or_insert_with(|| {
+            "The run has not reached the point of --crash-point, or the file does not allow its fault."
+                .to_owned()
+        });
+    }
+    // A violation counts in any run.
+    if recording.validity != Validity::Valid {
+        remarks.extend(difference);
+    } else if let Some(why) = difference.or_else(|| args.saved.doubt()) {
+        recording.evidence.gap = Some(Shortfall::OtherRun(why));
+    }
+    Ok((recording, repeated))
+}
+
+fn plan(args: &SystemArgs, session: &Session<'_>) -> Plan {
+    let system = session.subject;
+    let (case, kinds) = (session.case(0), system.faults().into_iter());
+    let mut hasher = FixedHasher::default();
+    (system.digest, case.time_limit_s, format!("{:?}", case.selection)).hash(&mut hasher);
+    case.holds.inspect(|count| count.hash(&mut hasher));
+    (!case.machine.is_empty()).then(|| case.machine.hash(&mut hasher));
+    system.image_ids().iter().for_each(|id| id.hash(&mut hasher));
+    if let Some(servers) = &system.folders().server_folder {
+        digest_of_files(servers.image.first_files().iter().map(PathBuf::as_path)).hash(&mut hasher);
+    }
+    Plan {
+        hash: format!("{:016x}", hasher.finish()),
+        tests: args.tests.clone(),
+        first_seed: args.seed.unwrap_or(1),
+        seed_count: args.seed_count(),
+        faults: kinds
+            .filter(|_| !case.selection.omits_all_faults())
+            .map(|kind| system.fault_name(kind))
+            .collect(),
+    }
+}
+
+const NOT_ALLOWED: &str = "the file does not allow its fault";
+const NOT_FLAKY: &str = "The test is not flaky, so its failure is not saved. To save that of another test, choose \
+                         it with --test.";

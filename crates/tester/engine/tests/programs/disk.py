@@ -141,6 +141,15 @@ def case_inotify():
     yield libc.inotify_rm_watch(watcher, 1), os.read(watcher, 4096)
 
 
+def case_inotify_reports_a_deletion_at_the_last_close():
+    watcher, file = libc.inotify_init1(os.O_NONBLOCK), os.open("a", os.O_CREAT)
+    libc.inotify_add_watch(watcher, b"a", 0x404)
+    os.unlink("a")
+    yield os.read(watcher, 4096)
+    os.close(file)
+    yield os.read(watcher, 4096)
+
+
 def case_a_program_knows_its_hard_link():
     shutil.copy(shutil.which("readlink"), "a")
     os.link("a", "readlink")

@@ -22,6 +22,8 @@ pub(super) struct Watches {
     instances: SortedMap<Ino, Instance>,
     /// The files whose last `close` is yet to be reported, each with whether it is open for writing.
     open: SortedSet<(Ino, bool)>,
+    /// The watched files that have lost their last name, but are still open.
+    deleted: SortedSet<Ino>,
     renames: u32,
     /// Whether an event has been sent since the last step ended.
     has_news: bool,
@@ -41,6 +43,7 @@ struct Instance {
 impl Watches {
     pub(super) fn forget(&mut self, inode: Ino) {
         self.instances.remove(&inode);
+        self.deleted.remove(&inode);
         self.open.retain(|&(other, _)| other != inode);
     }
 
@@ -200,13 +203,27 @@ impl FileSystem {
 
     /// Call this after a program has closed descriptors.
     pub(crate) fn notify_closed(&mut self) {
-        if self.watches.open.is_empty() {
+        if self.watches.open.is_empty() && self.watches.deleted.is_empty() {
             return;
         }
-        let closed: Vec<_> = self.watches.open.difference(&self.open_files()).copied().collect();
+        let open = self.open_files();
+        let closed: Vec<_> = self.watches.open.difference(&open).copied().collect();
         for (inode, writes) in closed {
             self.watches.open.remove(&(inode, writes));
             self.notify(inode, if writes { libc::IN_CLOSE_WRITE } else { libc::IN_CLOSE_NOWRITE });
+        }
+        self.notify_deleted(&open);
+    }
+
+    /// Linux ends the watches of a deleted file only with its last descriptor.
+    fn notify_deleted(&mut self, open: &SortedSet<(Ino, bool)>) {
+        let is_closed = |inode: &Ino| !open.contains(&(*inode, false)) && !open.contains(&(*inode, true));
+        for inode in self.watches.deleted.iter().copied().filter(is_closed).collect::<Vec<_>>() {
+            self.watches.deleted.remove(&inode);
+            self.notify_itself(inode, libc::IN_DELETE_SELF);
+            for instance in self.watches.instances.values_mut() {
+                instance.remove(inode);
+            }
         }
     }
 
@@ -254,11 +271,10 @@ impl FileSystem {
         if self.kind(inode) != Kind::Folder {
             self.notify_itself(inode, libc::IN_ATTRIB);
         }
-        if self.is_deleted(inode) {
-            self.notify_itself(inode, libc::IN_DELETE_SELF);
-            for instance in self.watches.instances.values_mut() {
-                instance.remove(inode);
-            }
+        if self.is_deleted(inode) && self.watches.instances.values().any(|it| it.watches.contains_key(&inode))
+        {
+            self.watches.deleted.insert(inode);
+            self.notify_deleted(&self.open_files());
         }
     }
 

@@ -23,6 +23,9 @@ pub(super) enum Runtime {
 impl Runtime {
     /// `executable` is a path that opens the program, and the one that its mappings have.
     pub(super) fn of(tracee: Tracee, view: &View, (link, path): &(PathBuf, PathBuf)) -> Self {
+        if is_toolchain(&view.shown(path)) {
+            return Self::Compiled(Vec::new());
+        }
         let mappings = tracee.mappings();
         let files = mappings.iter().filter(|it| it.inode != 0 && it.offset == 0);
         let files: Vec<_> = files.map(|it| (view.shown(&it.path), it)).collect();
@@ -70,6 +73,11 @@ pub(crate) fn polling_functions(tracee: Tracee, (link, path): &(PathBuf, PathBuf
         Some(file.polling_functions().iter().map(|it| it.wrapping_add(bias)).collect())
     };
     find().unwrap_or_default()
+}
+
+/// A test may start a compiler, which has symbols and a hundred times as much code as the test.
+fn is_toolchain(path: &Path) -> bool {
+    ["bin/cargo", "bin/rustc", "bin/rustdoc", "bin/rustup"].iter().any(|tool| path.ends_with(tool))
 }
 
 /// A toolchain may bring its runtime along, in any folder.

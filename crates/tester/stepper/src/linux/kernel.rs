@@ -88,7 +88,7 @@ use self::bridges::Bridges;
 use self::descriptors::Descriptors;
 use self::ids::Ids;
 use self::interfaces::Interface;
-use self::ipc::{Segment, Semaphores};
+use self::ipc::{Segments, Semaphores};
 use self::network_stack::NetworkStack;
 use self::observer::Observer;
 use self::open_files::Copies;
@@ -148,7 +148,7 @@ pub(crate) struct Kernel<O: ?Sized = dyn Observer> {
     frequent_sites: SortedSet<(u64, i64)>,
     pub(crate) aio: Aio,
     pub(crate) semaphores: Semaphores,
-    pub(crate) segments: Vec<Segment>,
+    pub(crate) segments: Segments,
     /// Separate from the schedule, so that a program's use of random numbers does not change that.
     pub(crate) entropy: Random,
     /// See [`test_starts`].
@@ -242,7 +242,7 @@ impl<O> Kernel<O> {
             frequent_sites: SortedSet::new(),
             aio: Aio::default(),
             semaphores: Semaphores::default(),
-            segments: Vec::new(),
+            segments: Segments::default(),
             timers: Timers::default(),
             terminals: Terminals::default(),
             notices: SortedSet::new(),

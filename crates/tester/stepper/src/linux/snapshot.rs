@@ -86,6 +86,10 @@ impl Stepper {
         copier.copy_parcels()?;
         let held = copier.descriptors(&descriptors)?;
         let mut copy = self.copy_state(&mut copier, interceptor)?;
+        // This copies each whole, before the mappings refer to it.
+        for segment in copy.kernel.segments.all.values_mut() {
+            segment.file = Rc::new(copier.reopen(&segment.file)?);
+        }
         let tracees = std::mem::take(&mut forks.0);
         copy.kernel.announce_processes();
         for (&original, &tracee) in &tracees {
@@ -98,9 +102,6 @@ impl Stepper {
             let files: Vec<_> = held.range((tracee, 0)..=(tracee, RawFd::MAX)).collect();
             copy.replace_descriptors(original, tracee, &files)
                 .map_err(because("its descriptors or locks cannot be replaced"))?;
-        }
-        for segment in &mut copy.kernel.segments {
-            segment.inode = segment.inode.map(|it| copier.inode(it));
         }
         if matches!(purpose, Purpose::Saving(_)) {
             copy.memory_files = Rc::new(copier.memory_files()?);

@@ -215,9 +215,15 @@ def segments():
         ctypes.memmove(address, b"child", 5)
         os._exit([libc.shmdt(ctypes.c_void_p(address)) for _ in range(2)] != [0, -1])
     assert os.wait()[1] == 0 and ctypes.string_at(address) == b"child"
-    assert error_of(libc.shmat(segment, None, 0)) == errno.ENOSYS
-    assert libc.shmctl(segment, remove, None) == 0
-    assert error_of(libc.shmctl(segment, status, None)) == errno.EINVAL
+    # The contents outlast all attachments, and a removed segment lasts while it has one.
+    assert libc.shmdt(ctypes.c_void_p(address)) == 0
+    first, second = (libc.shmat(segment, None, flags) for flags in (0, 0o10000))
+    assert first != second and ctypes.string_at(second) == b"child"
+    figures = (ctypes.c_uint64 * 14)()
+    assert libc.shmctl(segment, remove, None) == libc.shmctl(segment, status, figures) == 0
+    assert (figures[6], figures[11]) == (56, 2)
+    assert [libc.shmdt(ctypes.c_void_p(it)) for it in (first, second)] == [0, 0]
+    assert error_of(libc.shmctl(segment, status, figures)) == errno.EINVAL
     # A segment of the kernel would make the next run fail.
     assert libc.shmget(7, 56, exclusive) not in (-1, segment)
 

@@ -1,5 +1,8 @@
 //! The System V objects of a host: semaphores and shared memory. See `sysvipc(7)`.
 
+use std::fs::File;
+use std::rc::Rc;
+
 use libc::{IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 use ovid_sorted::SortedMap;
 
@@ -43,15 +46,20 @@ impl Permissions {
     }
 }
 
-/// Its id is its index in `Kernel::segments`.
+#[derive(Clone, Default)]
+pub(crate) struct Segments {
+    pub(crate) all: SortedMap<i32, Segment>,
+    /// Ids are not reused.
+    pub(crate) next_id: i32,
+}
+
 #[derive(Clone)]
 pub(crate) struct Segment {
     /// `None` once it has been removed.
     pub(crate) key: Option<i32>,
     pub(crate) permissions: Permissions,
     pub(crate) bytes: u64,
-    /// The inode of its mapping, once it has been attached.
-    pub(crate) inode: Option<u64>,
+    pub(crate) file: Rc<File>,
 }
 
 #[derive(Clone, Default)]

@@ -82,12 +82,6 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// The real inode of the copy of some shared memory.
-    pub(super) fn inode(&self, original: u64) -> u64 {
-        let found = self.objects.iter().find(|(key, _)| key.0 == original && key.1.is_absolute());
-        found.and_then(|(_, copy)| copy.metadata().ok()).map_or(original, |metadata| metadata.ino())
-    }
-
     /// The copy of a real file that only the original host uses.
     fn own_copy(&self, real: &Path) -> io::Result<Option<PathBuf>> {
         let old = self.old_files.table();

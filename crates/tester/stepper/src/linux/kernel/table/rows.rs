@@ -218,7 +218,7 @@ macro_rules! with_rows { ($expand:ident) => { $expand! {
     shmget               29 194 "izx"    Handled(get_segment(key, bytes, flags));
     shmat                30 196 "ipx"    Handled(attach_segment(id, address, flags)) GivesAddress;
     shmdt                67 197 "p"      Handled(detach_segment(address));
-    shmctl               31 195 "ii"     Handled(control_segment(id, command));
+    shmctl               31 195 "iip"    Handled(control_segment(id, command, address));
     semget               64 190 "iix"    Handled(get_semaphores(key, count, flags));
     semop                65 193 "ipz"    Handled((id, address, count) =>
         change_semaphores(id, address, count, 0));

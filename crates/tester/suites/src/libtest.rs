@@ -51,6 +51,8 @@ pub(crate) fn is_in(binary: &[u8]) -> bool {
 /// Splits the line with which a test begins into its name and the rest.
 pub(crate) fn start(line: &str) -> Option<(&str, &str)> {
     let (name, rest) = line.strip_prefix("test ")?.split_once(" ... ")?;
+    // A child of another test may have printed the word too, and no line break. Only a doctest's name has spaces.
+    let name = name.rsplit_once("test ").filter(|_| !name.contains(" - ")).map_or(name, |(_, name)| name);
     Some((MODES.iter().find_map(|mode| name.strip_suffix(mode)).unwrap_or(name), rest))
 }
 
@@ -226,3 +228,13 @@ pub(crate) const LIST: &str = "list";
 /// The runner appends these to a name only in the line with which the test begins.
 const MODES: [&str; 3] = [" - should panic", " - compile fail", " - compile"];
 const NAMES_MAX: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_name_survives_the_output_of_another_test_before_it() {
+        assert_eq!(super::start("test datatest io::reads ... ok"), Some(("io::reads", "ok")));
+        let doctest = "src/a test b.rs - f (line 3)";
+        assert_eq!(super::start(&format!("test {doctest} ... ok")), Some((doctest, "ok")));
+    }
+}

@@ -356,7 +356,10 @@ impl Compiled<'_> {
         part.formats = vec![Format::Libtest];
         let mut steps = self.exports(start, part);
         // A test may look for programs beside its own binary.
-        let in_place = self.on_host("", &start.original.to_string_lossy()).filter(|_| self.suite.is_bare);
+        let original = start.original.to_string_lossy();
+        let is_visible = !PRIVATE_FOLDERS.iter().any(|folder| start.original.starts_with(folder));
+        let in_place = self.on_host("", &original).or_else(|| is_visible.then(|| quoted(&original)));
+        let in_place = in_place.filter(|_| self.suite.is_bare);
         part.binary = in_place.is_none().then(|| start.binary.clone());
         let call = format!("{}{} {arguments}", self.wrappers, in_place.unwrap_or(copy));
         if self.suite.only_lists {
@@ -407,6 +410,8 @@ cat /proc/$$/environ >"$record/variables"
 "#;
 /// A host sets these itself.
 const HOST_VARIABLES: [&str; 5] = ["PATH", "PWD", "OLDPWD", "SHLVL", "_"];
+/// A host with the user's surroundings sees all other folders, such as that of `CARGO_TARGET_DIR`.
+const PRIVATE_FOLDERS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 const NEXTEST_NO_TESTS: i32 = 4;
 const TARGETS: [&str; 10] = [
     "--lib",

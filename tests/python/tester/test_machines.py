@@ -37,7 +37,7 @@ ASSUMPTIONS = {
         assert spare_port() != spare_port()""",
     "evening": """
         assert datetime.datetime.now().hour < 21""",
-    "second": """
+    "seconds": """
         assert datetime.datetime.now().second == datetime.datetime.now().second""",
     # A timed computation is long with a chance of one in two, and the draws differ between machines. With a single
     # one, the ranking would blame whichever other source has shifted the draws.
@@ -142,6 +142,10 @@ class Ranking(WithSuite):
         tests = "".join(f"    def test_{name}(self):{ASSUMPTIONS[name]}\n" for name in names)
         self.put("test_t.py", HEADER + tests)
         words = ["--machine", "order=written", *flags, "--", *UNITTEST]
+        # Only a file can leave these two to the seeds.
+        if keys := "".join(f"machine.{it} = 'any'\n" for it in ("pids", "seconds") if it in names):
+            self.put("system.toml", f"surroundings = 'inherited'\n{keys}[test]\nsuite = '{shlex.join(UNITTEST)}'")
+            words = words[: words.index("--")]
         self.report = self.search(*words, status=status, seeds=seeds)
         return {test["name"].removeprefix("test_t.T.test_"): test for test in self.report["tests"]}
 
@@ -156,7 +160,7 @@ class Ranking(WithSuite):
             "speed": ("common", "a machine 3 times slower"),
             "evening": ("common", "fails at 21:30, 23:30, passes at 20:30, 00:30, 12:00"),
             "ports": ("rare", "just been released"),
-            "second": ("rare", "a second .* ends"),
+            "seconds": ("rare", "a second .* ends"),
         }
         tests = self.rank(*expected, "sound", status=1, flags=["--junit", "r.xml"])
         self.assertEqual(list(tests), [*expected, "sound"])

@@ -40,7 +40,7 @@ pub enum Scope {
     Lab,
     /// What no correct server can depend on.
     Servers,
-    /// Everything, since the failures of a suite are ranked by how likely they are.
+    /// Nearly everything, since the failures of a suite are ranked by how likely they are.
     Suite,
 }
 
@@ -52,8 +52,8 @@ struct Row {
     source: Source,
     name: &'static str,
     description: &'static str,
-    /// The least that includes it.
-    scope: Scope,
+    /// The least that includes it. Without one, a seed chooses it only if the system's file says so.
+    scope: Option<Scope>,
     /// The names of its first values.
     words: &'static [&'static str],
     /// Its other values, which are written as numbers, go up to this one.
@@ -83,7 +83,7 @@ impl Source {
     }
 
     pub fn is_in(self, scope: Scope) -> bool {
-        self.row().scope <= scope
+        self.row().scope.is_some_and(|least| least <= scope)
     }
 
     /// The value that a seed chooses. Seed 1 has the [first machine](Machine::first).
@@ -245,7 +245,7 @@ const TABLE: [Row; 9] = [
         source: Source::Order,
         name: "order",
         description: "the order of the tests",
-        scope: Scope::Suite,
+        scope: Some(Scope::Suite),
         words: &["written"],
         number_max: u64::MAX,
         draw: |tenth, _, rng| seeded_from(8, tenth, rng),
@@ -254,7 +254,7 @@ const TABLE: [Row; 9] = [
         source: Source::Speed,
         name: "speed",
         description: "the machine's speed",
-        scope: Scope::Suite,
+        scope: Some(Scope::Suite),
         words: &["instant"],
         number_max: 1000,
         draw: |tenth, _, rng| match tenth {
@@ -269,7 +269,7 @@ const TABLE: [Row; 9] = [
         source: Source::Time,
         name: "time",
         description: "the time of day",
-        scope: Scope::Servers,
+        scope: Some(Scope::Servers),
         words: &[],
         number_max: 0,
         draw: |tenth, scope, rng| {
@@ -277,12 +277,12 @@ const TABLE: [Row; 9] = [
             draw(tenth, rng).value()
         },
     },
-    // Many seconds end during a server's load anyway.
+    // It steps the calendar, which fails a sound test that times itself while a runner announces the next one.
     Row {
         source: Source::Seconds,
         name: "seconds",
         description: "the end of a second",
-        scope: Scope::Suite,
+        scope: None,
         words: &["unaligned", "ending", "halfway"],
         number_max: 0,
         draw: |tenth, _, _| u64::from(tenth >= 2),
@@ -291,7 +291,7 @@ const TABLE: [Row; 9] = [
         source: Source::Listings,
         name: "listings",
         description: "the order of a folder's entries",
-        scope: Scope::Servers,
+        scope: Some(Scope::Servers),
         words: &["fixed"],
         number_max: u64::MAX,
         draw: |tenth, _, rng| seeded_from(1, tenth, rng),
@@ -300,7 +300,7 @@ const TABLE: [Row; 9] = [
         source: Source::Addresses,
         name: "addresses",
         description: "the addresses of objects",
-        scope: Scope::Servers,
+        scope: Some(Scope::Servers),
         words: &["fixed"],
         number_max: u64::MAX,
         draw: |tenth, _, rng| seeded_from(1, tenth, rng),
@@ -309,7 +309,7 @@ const TABLE: [Row; 9] = [
         source: Source::Ports,
         name: "ports",
         description: "the choice of free ports",
-        scope: Scope::Servers,
+        scope: Some(Scope::Servers),
         words: &["consecutive", "random", "reused"],
         number_max: 0,
         draw: |tenth, _, _| u64::from(tenth >= 1) + u64::from(tenth >= 7),
@@ -318,7 +318,7 @@ const TABLE: [Row; 9] = [
         source: Source::Listeners,
         name: "listeners",
         description: "the choice among the sockets with SO_REUSEPORT",
-        scope: Scope::Servers,
+        scope: Some(Scope::Servers),
         words: &["in-turn"],
         number_max: u64::MAX,
         draw: |tenth, _, rng| seeded_from(1, tenth, rng),
@@ -328,7 +328,7 @@ const TABLE: [Row; 9] = [
         source: Source::Pids,
         name: "pids",
         description: "the reuse of process ids",
-        scope: Scope::Suite,
+        scope: None,
         words: &["fresh", "reused"],
         number_max: 0,
         draw: |tenth, _, _| u64::from(tenth == 9),

@@ -6,7 +6,7 @@
 use ovid_search::{Answer, Cause, Edge, Machine, Reseed, Reseeded, Source, bisect};
 use ovid_suites::totals::{Likelihood, OrderDependence, Rank};
 
-use super::demands::Demand;
+use super::demands::{Demand, ORDINARY_SLOWNESS_MAX};
 use super::oracle::Oracle;
 use super::polluters::{self, Dependence};
 use super::{Ranked, SeedResults, Setting};
@@ -222,19 +222,12 @@ impl<'a> Reduction<'a> {
         if let Some((source, passing)) = self.cure(plain)? {
             return self.of_accident(source, plain, passing);
         }
-        let is_slow = |machine: &Machine| machine.value(Source::Speed) > 0;
-        let SeedResults { failed, passed } = self.results;
-        let slow_failures = failed.iter().filter(|(_, machine)| is_slow(machine)).count();
-        let needs_haste = failed.len() - slow_failures >= SEEDS_MIN && passed.iter().all(is_slow);
-        let (demand, what) = match passed.len() {
-            0 => (Demand::Nothing, "nothing unusual"),
-            SEEDS_MIN..
-                if needs_haste && slow_failures == 0 && !self.fails(&with(plain, Source::Speed, 1))? =>
-            {
-                (Demand::Excess, INSTANT)
-            }
-            _ if needs_haste => (Demand::Nothing, "a fast machine, or computations that take no time"),
-            _ => (Demand::Nothing, CHANCE),
+        let (demand, what) = if self.needs_instant_work(plain)? {
+            (Demand::Excess, INSTANT)
+        } else if self.results.passed.is_empty() {
+            (Demand::Nothing, "nothing unusual")
+        } else {
+            (Demand::Nothing, CHANCE)
         };
         let reseeded = if what == CHANCE { self.passing_reseed(plain)? } else { None };
         let (passing, sentence) = reseeded.unzip();
@@ -242,6 +235,21 @@ impl<'a> Reduction<'a> {
         need.evidence.push("It also fails on the plain machine, and if no thread is held.".to_owned());
         need.evidence.extend(sentence.map(str::to_owned));
         Ok(need)
+    }
+
+    /// Whether the test fails only where computing takes no time, as if it expects two readings of a clock to
+    /// differ. No real machine is that fast.
+    fn needs_instant_work(&mut self, plain: &Case) -> Result<bool, Stop> {
+        if self.results.failed.iter().any(|(_, machine)| machine.value(Source::Speed) > 0) {
+            return Ok(false);
+        }
+        for step in 0..PAIRS_MIN {
+            let instant = Case { seed: plain.seed.wrapping_add(step), ..plain.clone() };
+            if self.answer(&with(&instant, Source::Speed, 1))? != Answer::Passes || !self.fails(&instant)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// A run that passes with only one kind of random choices changed, and a sentence about it.
@@ -370,8 +378,13 @@ impl<'a> Reduction<'a> {
         let whole = Edge::new(case.machine.value(Source::Speed), 0);
         let Edge { fails, beyond: passes, .. } =
             bisect(whole, None, |factor| self.answer(&at(factor)).map(Some))?;
-        // A schedule that only happens to occur at one speed does not at the next ones.
-        if !(self.fails(&at(2 * fails))? || self.fails(&at(4 * fails))?) {
+        // A schedule that only happens to occur at one speed does not at the next ones. An excuse needs both.
+        let is_confirmed = if fails > ORDINARY_SLOWNESS_MAX {
+            self.fails(&at(2 * fails))? && self.fails(&at(4 * fails))?
+        } else {
+            self.fails(&at(2 * fails))? || self.fails(&at(4 * fails))?
+        };
+        if !is_confirmed {
             let what = format!("a particular timing, on {}", slower(fails));
             let need = self.conclude(Demand::Coincidence, what, &at(fails), Some(at(passes)))?;
             return Ok(need.because("It does not fail on every slower machine."));
@@ -400,8 +413,8 @@ pub(super) fn slower(factor: u64) -> String {
 /// A test that fails in half of the seeds finds no pass once in eight times.
 const RESEEDS_MAX: u64 = 3;
 const PLAIN_SEEDS_MAX: u64 = 6;
-/// Fewer can agree by chance.
-const SEEDS_MIN: usize = 3;
+/// A test that fails by chance tells the two machines apart so often at most once in a hundred times.
+const PAIRS_MIN: u64 = 4;
 const INSTANT: &str = "a machine whose work takes no time";
 const WHOLE_ORDERS_MAX: u64 = 4;
 const CHANCE: &str = "certain random numbers or turns of its threads";

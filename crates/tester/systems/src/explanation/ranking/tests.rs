@@ -166,6 +166,12 @@ fn a_second_and_likelier_way_to_fail_is_not_excused_with_the_first() {
 }
 
 #[test]
+fn only_a_test_that_always_needs_work_to_take_no_time_is_excused_for_that() {
+    check(|case| speed(case) == 0, (Unlikely, "a machine whose work takes no time", 0));
+    check(|case| speed(case) <= 1, (Common, "certain random numbers or turns of its threads", 0));
+}
+
+#[test]
 fn holds_are_ranked_by_whether_their_place_matters() {
     for (holds, likelihood, what) in [
         ((HoldNeed::Switch, 1), Common, "a switch of threads at t.py:7"),

@@ -36,6 +36,9 @@ impl Stepper {
         self.kernel.settle_wait();
         if let Some(task) = self.kernel.tasks.get_mut(&self.kernel.current) {
             task.real_time += coarse_now().saturating_sub(began);
+        } else {
+            // A call in which a thread has killed itself may have ended its turn with a deadline.
+            self.kernel.shared.slot(self.kernel.current).due_ns.set(NEVER);
         }
     }
 

@@ -198,8 +198,7 @@ impl Stepper {
 
     /// Notes that a thread has made a call. If it did so within its slice, it is probably done computing.
     pub(super) fn end_pursuit(&mut self, pursuit: &Pursuit, call: Option<i64>) {
-        // The thread only reads what a signal's handler has set after that has returned.
-        if call != Some(libc::SYS_rt_sigreturn)
+        if call.is_none_or(|number| !CALLS_INSIDE_LOOPS.contains(&number))
             && self.kernel.task_mut().spin.as_mut().is_some_and(|spin| std::mem::take(&mut spin.has_news))
         {
             let thread = self.describe_thread(self.kernel.task());
@@ -427,6 +426,17 @@ fn hash(tracee: Tracee, r: &user_regs_struct, instruction: &Instruction, clock_r
     hasher.finish()
 }
 
+/// These do not show that a thread has left its loop. It reads what a signal's handler has set only after that
+/// has returned, and any computation may allocate memory or wake a thread.
+const CALLS_INSIDE_LOOPS: [i64; 7] = [
+    libc::SYS_rt_sigreturn,
+    libc::SYS_futex,
+    libc::SYS_brk,
+    libc::SYS_mmap,
+    libc::SYS_mprotect,
+    libc::SYS_munmap,
+    libc::SYS_madvise,
+];
 /// A probe finds the loops that have fewer instructions than its window.
 const WINDOW: usize = 1001;
 const LONG_WINDOW: usize = 5001;

@@ -175,7 +175,7 @@ impl Processes {
         let adopter = self.ancestors(id).find(|it| self.alive[it].adopts_orphans);
         let process = self.alive.remove(&id).expect("a process dies only once");
         let adopter = adopter.unwrap_or(if self.alive.contains_key(&INIT) { INIT } else { self.outsider() });
-        let status = process.fatal_signal.unwrap_or(status);
+        let status = process.fatal_signal.map_or(status, |signal| process.status_after(signal));
         self.exits += 1;
         if self.first == Some(id) {
             self.first_status = Some(ExitStatus::from_raw(status));
@@ -467,6 +467,13 @@ impl Process {
         }
     }
 
+    /// What `wait` reports if a signal has killed it. No core file is written, as if a collector had taken it.
+    fn status_after(&self, signal: c_int) -> c_int {
+        let dumps =
+            DUMPING_SIGNALS.contains(&signal) && self.is_dumpable && self.limits.soft(libc::RLIMIT_CORE) > 0;
+        if dumps { signal | CORE_DUMPED } else { signal }
+    }
+
     pub(crate) fn relations(&self) -> Relations {
         self.relations
     }
@@ -510,12 +517,20 @@ impl Zombie {
             _ if self.status == CONTINUED => (libc::CLD_CONTINUED, libc::SIGCONT),
             _ if libc::WIFSTOPPED(self.status) => (libc::CLD_STOPPED, libc::WSTOPSIG(self.status)),
             0 => (libc::CLD_EXITED, libc::WEXITSTATUS(self.status)),
+            signal if libc::WCOREDUMP(self.status) => (libc::CLD_DUMPED, signal),
             signal => (libc::CLD_KILLED, signal),
         };
         Info::of_process(signal, code, (self.id, self.user), status)
     }
 }
 
+#[rustfmt::skip]
+const DUMPING_SIGNALS: [c_int; 10] = [
+    libc::SIGQUIT, libc::SIGILL, libc::SIGTRAP, libc::SIGABRT, libc::SIGBUS, libc::SIGFPE, libc::SIGSEGV,
+    libc::SIGXCPU, libc::SIGXFSZ, libc::SIGSYS,
+];
+/// The bit of `WCOREDUMP`.
+const CORE_DUMPED: c_int = 0x80;
 /// The status of `WIFCONTINUED`.
 pub(super) const CONTINUED: c_int = 0xffff;
 

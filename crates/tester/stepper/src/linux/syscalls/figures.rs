@@ -135,7 +135,7 @@ impl Memory {
             ("Writeback", 0),
             ("AnonPages", anonymous_bytes),
             ("Mapped", CACHED_BYTES / 4),
-            ("Shmem", 0),
+            ("Shmem", CACHED_BYTES / 16),
             ("Slab", SLAB_BYTES),
             ("SReclaimable", SLAB_BYTES / 2),
             ("SUnreclaim", SLAB_BYTES / 2),

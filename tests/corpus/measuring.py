@@ -19,9 +19,9 @@ from sandbox import Limits, Run, Sandbox
 ON_LINUX = Limits(cpu_s=120, real_s=400)
 # Some suites are flaky on Linux too.
 FAILURES_MAX = 3
-# A run in ovid is cut off after so many allowances for each run, and this time for explaining its failures.
+# A run in ovid is cut off after so many allowances for each run, and this time for ranking its failures.
 ALLOWANCES_MAX = 4
-EXPLAINING_S = 180
+RANKING_S = 180
 # How much longer than its CPU time a run may take on a busy machine.
 LOAD_MAX = 20
 VERDICTS = {0: "valid", 1: "INVALID", 2: "unknown", None: "cut off"}
@@ -86,13 +86,13 @@ def costs_of_seeds(marks: list[tuple[str, float]]) -> dict[int, float]:
 
 def _test(sandbox: Sandbox, entry: Entry, linux: OnLinux, program: Path, seeds: int, folder: Path) -> InOvid:
     def test(log: str, *flags: str) -> Run:
-        # Otherwise the failures that an earlier run has saved would run first.
-        shutil.rmtree(sandbox.folder / "ovid-regressions", ignore_errors=True)
-        command = [str(program), "test", "--jobs", "1", "--store", str(folder / "store"), *flags]
+        # No verdict depends on shrinking or saving a failure.
+        flags = ("--jobs", "1", "--shrink-limit", "0", "--saved-failures", "off", *flags)
+        command = [str(program), "test", "--store", str(folder / "store"), *flags]
         return sandbox.run([*command, "--", *entry.command], folder / log, limits, mark=b"seed ")
 
     # ovid repeats one of the seeds.
-    limit_s = ALLOWANCES_MAX * (seeds + 1) * linux.allowance_s() + (EXPLAINING_S if seeds > 1 else 0)
+    limit_s = ALLOWANCES_MAX * (seeds + 1) * linux.allowance_s() + (RANKING_S if seeds > 1 else 0)
     limits = Limits(limit_s, LOAD_MAX * limit_s)
     path = folder / "report.json"
     run = test("ovid.log", "--seeds", str(seeds), "--json", str(path))
@@ -104,7 +104,7 @@ def _test(sandbox: Sandbox, entry: Entry, linux: OnLinux, program: Path, seeds: 
         number = seed["seed"]
         if seed["valid"] == "valid" and number in costs:
             continue
-        # The time of a failure is mixed with that of its explanation. A single seed gets none, but runs twice.
+        # The time of a failure is mixed with that of its ranking. A single seed gets none, but runs twice.
         alone = test(f"seed-{number}.log", "--seed", str(number)) if seeds > 1 else run
         costs[number] = alone.cpu_s if alone.status is None else alone.cpu_s / 2
     if run.status is None and len(costs) < seeds:

@@ -137,7 +137,7 @@ mod tests {
         let case = |seed| Case { seed, time_limit_s: 20, ..Case::default() };
         let has_both =
             |case: &Case| skews_in(&entries_of(system, case)).len() == 1 && numbers(system, case).len() > 2;
-        (1..).map(case).find(has_both).unwrap()
+        (1..100).map(case).find(has_both).unwrap()
     }
 
     fn numbers(system: &System, case: &Case) -> Vec<u64> {

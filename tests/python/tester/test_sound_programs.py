@@ -44,6 +44,12 @@ except ProcessLookupError:
     pass
 assert later.wait() == 0
 """
+KILLS_ITSELF = """import os
+for _ in range(20):
+    if (child := os.fork()) == 0:
+        os.kill(os.getpid(), 9)
+    assert os.waitpid(child, 0)[1] == 9
+"""
 # Python cannot switch threads between the assignments and the call, so a hold there lasts into the `vfork`. The
 # child then waits for the pipe's other end for longer than that hold.
 SPAWNS = """import os, subprocess, threading, time
@@ -72,6 +78,9 @@ class SoundPrograms(WithSuite):
 
     def test_a_process_can_get_a_lower_id_than_its_parent(self):
         self.passes("plain,pids=reused", *PYTHON, "-c", LOWER_ID)
+
+    def test_a_process_can_kill_itself(self):
+        self.passes(None, *PYTHON, "-c", KILLS_ITSELF, seeds=3)
 
     @tiers.sampled
     def test_a_hold_does_not_end_the_wait_in_vfork(self):

@@ -266,7 +266,7 @@ class LongLoads(InFolder):
 
     def test_a_command_that_needs_the_end_of_the_faults_gets_it(self):
         self.put("store.py", STORE)
-        servers = '[servers]\nname = "store"\nrun = "python3 -S store.py"\n[test]\nonce = "sleep 45"\ntimeout = 30'
-        self.put("system.toml", f'faults = ["pause"]\n{servers}\ncheck = "python3 -S check.py"')
-        self.put("check.py", f"{CALLS}stored()")
+        self.put("load.py", f"{CALLS}time.sleep(45)\nstored()")
+        servers = '[servers]\nname = "store"\nrun = "python3 -S store.py"\n[test]\nonce = "python3 -S load.py"'
+        self.put("system.toml", f'faults = ["pause"]\n{servers}\ntimeout = 30')
         self.ovid("--seeds=2", status=0)

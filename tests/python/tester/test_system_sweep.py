@@ -150,6 +150,8 @@ if "begun" not in stored():
 if open("log").read(): call("order")"""
         check = "time.sleep(9)\nassert 'confirmed' not in stored() or 'order' in stored() + stored('copy')"
         self.write("power-loss", worker, check)
+        # A power loss leaves a connection half open.
+        self.edit("store.py", "line = link.recv", "link.settimeout(0.2); line = link.recv")
         copy = 'name = "copy"\nrun = "python3 -S store.py"\nfaults = ["pause"]\n[[servers]]\nname = "store"'
         self.edit("system.toml", 'names = ["store", "copy"]', copy)
         self.edit("system.toml", "longest-fault = 1\ntime-limit = 1", "longest-fault = 3\ntime-limit = 4")

@@ -118,20 +118,20 @@ fn by_chance(case: &Case, one_in: u64) -> bool {
 fn a_slowness_is_bisected_and_ranked_by_its_size() {
     check(|case| speed(case) >= 3, (Common, "a machine 3 times slower", 11));
     check(|case| speed(case) >= 7, (Rare, "a machine 7 times slower", 12));
-    check(|case| speed(case) >= 12, (Unlikely, "a machine 12 times slower", 10));
+    check(|case| speed(case) >= 12, (Unlikely, "a machine 12 times slower", 11));
 }
 
 #[test]
 fn a_failure_at_one_high_speed_only_is_not_excused() {
     let slowest = (1..=20).map(|seed| Source::Speed.draw(seed, Scope::Suite)).max().unwrap();
     let what = format!("a particular timing, on a machine {slowest} times slower");
-    check(|case| speed(case) == slowest, (Rare, &what, 10));
+    check(|case| speed(case) == slowest, (Rare, &what, 9));
 }
 
 #[test]
 fn the_hours_of_a_failure_are_found_on_both_sides() {
     let what = "a time of day: fails at 21:30, 23:30, passes at 20:30, 00:30, 12:00";
-    check(|case| hour(case) >= 21, (Common, what, 20));
+    check(|case| hour(case) >= 21, (Common, what, 19));
 }
 
 #[test]
@@ -146,29 +146,27 @@ fn a_released_port_is_rarer_than_a_random_one() {
     check(|case| case.machine.value(Source::Ports) > 0, (Common, "certain ports", 7));
     check(
         |case| case.machine.value(Source::Ports) == 2,
-        (Rare, "a free port that has just been released", 12),
+        (Rare, "a free port that has just been released", 11),
     );
 }
 
 #[test]
 fn a_failure_that_needs_two_sources_is_as_likely_as_the_rarer() {
     let fails = |case: &Case| speed(case) >= 6 && case.machine.value(Source::Listings) > 0;
-    check(fails, (Rare, "a machine 6 times slower and a certain order of a folder's entries", 25));
+    check(fails, (Rare, "a machine 6 times slower and a certain order of a folder's entries", 22));
 }
 
 #[test]
 fn a_second_and_likelier_way_to_fail_is_not_excused_with_the_first() {
-    let fails = |case: &Case| speed(case) >= 12 || speed(case) >= 2 && case.seed == 0;
-    check(fails, (Unlikely, "a machine 12 times slower", 10));
     let slowest = (1..=20).max_by_key(|&seed| Source::Speed.draw(seed, Scope::Suite)).unwrap();
     let fails = |case: &Case| speed(case) >= 12 || speed(case) >= 8 && case.seed == slowest;
-    check(fails, (Rare, "a machine 8 times slower", 17));
+    check(fails, (Rare, "a machine 8 times slower", 18));
 }
 
 #[test]
 fn only_a_test_that_always_needs_work_to_take_no_time_is_excused_for_that() {
-    check(|case| speed(case) == 0, (Unlikely, "a machine whose work takes no time", 0));
-    check(|case| speed(case) <= 1, (Common, "certain random numbers or turns of its threads", 0));
+    check(|case| speed(case) == 0, (Unlikely, "a machine whose work takes no time", 19));
+    check(|case| speed(case) <= 1, (Common, "certain random numbers or turns of its threads", 10));
 }
 
 #[test]

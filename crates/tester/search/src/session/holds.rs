@@ -25,7 +25,8 @@ pub struct LeastHolds<F> {
     /// The holds that it has during the failed test, or else in all. Earlier ones may be needless.
     pub count: usize,
     pub total: Duration,
-    pub longest: Duration,
+    /// For how long some thread has been held, without a break, when the decisive hold ends.
+    pub unbroken: Duration,
     /// The place and the length of the decisive hold, such as `wakeup_test.go:27 in wakeup.produce`.
     pub place: String,
     pub length: Duration,
@@ -78,12 +79,18 @@ impl<E, F: Clone> Reduced<E, F> {
         let last = self.run.threads.holds().next_back()?;
         let holds = self.run.threads.holds().filter(|it| it.number == last.number || overlaps(it, during));
         let lengths: Vec<_> = holds.map(length_of).collect();
+        let mut since_ns = last.during_ns.start;
+        for hold in self.run.threads.holds().rev() {
+            if hold.during_ns.end + MARGIN_NS >= since_ns {
+                since_ns = since_ns.min(hold.during_ns.start);
+            }
+        }
         Some(LeastHolds {
             case: self.run.case.clone(),
             need: self.need,
             count: lengths.len(),
             total: lengths.iter().sum(),
-            longest: lengths.iter().copied().max()?,
+            unbroken: Duration::from_nanos(last.during_ns.end - since_ns),
             place: last.place.clone(),
             length: length_of(last),
         })

@@ -47,7 +47,7 @@ impl Reduction<'_> {
 /// A stall at one line is a window in the program, and a defect however rarely a thread stops there. Time
 /// that may pass anywhere only uses up a margin, which the test's author has chosen.
 fn describe(
-    LeastHolds { need, count, total, longest, length, place, .. }: &LeastHolds<Schedule>,
+    LeastHolds { need, count, total, unbroken, length, place, .. }: &LeastHolds<Schedule>,
 ) -> (Likelihood, String) {
     let (place, ms) =
         (place.rsplit('/').next().unwrap_or(place), |it: &Duration| it.as_micros().div_ceil(1000));
@@ -59,11 +59,10 @@ fn describe(
     let earlier = if *count > 1 { ", after earlier holds" } else { "" };
     match need {
         Kind::Switch => (Likelihood::Common, format!("a switch of threads at {place}{earlier}")),
-        // An earlier stall in the same test may have used up most of a timeout.
-        Kind::Stall if *longest > STALL_MAX && longest > length => (
-            Likelihood::Unlikely,
-            format!("stalls of {} ms and then {} ms, the last at {place}", ms(longest), ms(length)),
-        ),
+        // The stalls just before it may have used up most of a timeout.
+        Kind::Stall if *unbroken > STALL_MAX && unbroken > length => {
+            (Likelihood::Unlikely, format!("stalls of {} ms in a row, the last at {place}", ms(unbroken)))
+        }
         Kind::Stall => {
             (up_to(*length, STALL_MAX), format!("one stall of {} ms at {place}{earlier}", ms(length)))
         }

@@ -15,7 +15,8 @@ use crate::schedule::Schedule;
 /// A suite of six tests, of which a function says whether `victim` fails. That gets the tests before it.
 struct Model<'a> {
     fails: &'a dyn Fn(&Case, &[&str]) -> bool,
-    holds: Option<(HoldNeed, u64)>,
+    /// What the decisive hold is needed for, its milliseconds, and those of the holds just before it.
+    holds: Option<(HoldNeed, u64, u64)>,
     runs: SortedMap<String, Rc<Observation>>,
 }
 
@@ -59,10 +60,11 @@ impl Oracle for Model<'_> {
     }
 
     fn least_holds(&mut self, case: &Case, _: &str) -> anyhow::Result<Option<LeastHolds<Schedule>>> {
-        Ok(self.holds.map(|(need, ms)| {
+        Ok(self.holds.map(|(need, ms, earlier_ms)| {
             let (length, place) = (Duration::from_millis(ms), "t.py:7".to_owned());
             let case = Case { holds: Some(1), ..case.clone() };
-            LeastHolds { case, need, count: 1, total: length, longest: length, place, length }
+            let (count, total) = (1 + usize::from(earlier_ms > 0), Duration::from_millis(ms + earlier_ms));
+            LeastHolds { case, need, count, total, unbroken: total, place, length }
         }))
     }
 }
@@ -70,7 +72,7 @@ impl Oracle for Model<'_> {
 /// The need after twenty seeds from `first` on, and the number of further runs. `None` if no seed fails.
 fn rank_from(
     first: u64,
-    holds: Option<(HoldNeed, u64)>,
+    holds: Option<(HoldNeed, u64, u64)>,
     fails: &dyn Fn(&Case, &[&str]) -> bool,
 ) -> Option<(Need, usize)> {
     let mut model = Model { fails, holds, runs: SortedMap::new() };
@@ -172,11 +174,13 @@ fn only_a_test_that_always_needs_work_to_take_no_time_is_excused_for_that() {
 #[test]
 fn holds_are_ranked_by_whether_their_place_matters() {
     for (holds, likelihood, what) in [
-        ((HoldNeed::Switch, 1), Common, "a switch of threads at t.py:7"),
-        ((HoldNeed::Stall, 90), Rare, "one stall of 90 ms at t.py:7"),
-        ((HoldNeed::Stall, 100), Unlikely, "one stall of 100 ms at t.py:7"),
-        ((HoldNeed::Delay, 20), Rare, "20 ms of delay in all"),
-        ((HoldNeed::Delay, 35), Unlikely, "35 ms of delay in all"),
+        ((HoldNeed::Switch, 1, 0), Common, "a switch of threads at t.py:7"),
+        ((HoldNeed::Stall, 90, 0), Rare, "one stall of 90 ms at t.py:7"),
+        ((HoldNeed::Stall, 100, 0), Unlikely, "one stall of 100 ms at t.py:7"),
+        ((HoldNeed::Stall, 26, 60), Rare, "one stall of 26 ms at t.py:7, after earlier holds"),
+        ((HoldNeed::Stall, 26, 74), Unlikely, "stalls of 100 ms in a row, the last at t.py:7"),
+        ((HoldNeed::Delay, 20, 0), Rare, "20 ms of delay in all"),
+        ((HoldNeed::Delay, 35, 0), Unlikely, "35 ms of delay in all"),
     ] {
         let (need, _) =
             rank_from(1, Some(holds), &|case, _| case.seed == 1 && case.holds != Some(0)).unwrap();

@@ -54,7 +54,7 @@ class Row:
             return Answer.RIGHT if self.ovid.tests == self.linux.tests else Answer.OTHER_COUNT
         if self.ovid.verdict != "INVALID":
             return Answer.NO_VERDICT
-        is_proven = self.ovid.failed and all(test in self.evidence for test in self.ovid.failed)
+        is_proven = all(test in self.evidence for test in self.ovid.failed or ["suite"])
         return Answer.TRUE_FAILURE if is_proven else Answer.FALSE_ALARM
 
     def is_right(self) -> bool:

@@ -132,14 +132,29 @@ class Folders(InWorkspace):
         script = f'set -e; test -f "$DATA"; test ! -e {other}; test ! -e {self.results}/store'
         self.run_script(script, DATA=str(named / "data"), RESULTS=str(self.results))
 
-    def test_a_folder_that_cannot_be_listed_still_leads_to_its_files(self):
-        self.put("../settings", "port")
+    def as_user(self):
+        """The options of a run by an ordinary user."""
         options = {"PATH": "/usr/bin:/bin"}
         if os.geteuid() == 0:
             options["prefix"] = restricted.command("user")
             self.program = shutil.copy(self.program, self.results)
             for folder in self.folder, self.results:
                 shutil.chown(folder, restricted.NOBODY)
+        return options
+
+    def test_a_user_binds_a_low_port_only_if_linux_allows_it(self):
+        options = self.as_user()
+        self.workspace.chmod(0o755)
+        is_allowed = int(Path("/proc/sys/net/ipv4/ip_unprivileged_port_start").read_text()) <= 80
+        self.put("bind.py", "import socket\nsocket.create_server(('', 80))")
+        text = self.run_once("--", "python3", "-S", "bind.py", status=0 if is_allowed else 1, **options)
+        self.assertEqual("PermissionError" in text, not is_allowed)
+        self.put("system.toml", "test.cases.one = 'python3 -S bind.py'")
+        self.run_once(status=0, **options)
+
+    def test_a_folder_that_cannot_be_listed_still_leads_to_its_files(self):
+        self.put("../settings", "port")
+        options = self.as_user()
         self.put("system.toml", "surroundings = 'inherited'\ntest.cases.one = 'cat ../settings && ! ls ..'")
         self.workspace.chmod(0o311)
         self.addCleanup(self.workspace.chmod, 0o700)

@@ -219,7 +219,12 @@ impl<'a> Cluster<'a> {
             machines.keys().map(|&host| (host, blueprint.layout.name_in_trace(host))).collect();
         let node = |(host, machine)| {
             let (name, address) = (blueprint.name(host), blueprint.address(host));
-            engine.call(host, move |engine| engine.network().add_host(host, Some(address)));
+            let is_server = blueprint.layout.names.contains_key(&host);
+            let first_port = if is_server { 0 } else { blueprint.layout.first_allowed_port };
+            engine.call(host, move |engine| {
+                engine.network().add_host(host, Some(address));
+                engine.network().allow_ports_from(host, first_port);
+            });
             let (process, starts, conditions, last_replacement, inventory, introduction) = Default::default();
             (
                 host,

@@ -119,6 +119,8 @@ struct Host {
     is_running: bool,
     /// Until when it trusts that each address which it has reached still has an owner.
     neighbours: SortedMap<IpAddr, Time>,
+    /// Its programs may not bind the ports below this one.
+    first_allowed_port: u16,
     /// The TCP ports that other hosts cannot reach.
     private_ports: SortedSet<u16>,
     /// The host and the address to which each of these TCP ports of `localhost` leads.
@@ -213,6 +215,7 @@ impl Network {
             attachments: None,
             is_running: false,
             neighbours: SortedMap::new(),
+            first_allowed_port: 0,
             private_ports: SortedSet::new(),
             forwarded_ports: SortedMap::new(),
             ports_used,
@@ -378,6 +381,11 @@ impl Network {
 
     pub(crate) fn vary(&mut self, variation: Variation) {
         self.variation = variation;
+    }
+
+    /// Refuses to bind the host's ports below `port`, as Linux does for an ordinary user.
+    pub fn allow_ports_from(&mut self, host: u32, port: u16) {
+        self.host(host).first_allowed_port = port;
     }
 
     pub(crate) fn hide_port(&mut self, host: u32, port: u16) {

@@ -295,6 +295,9 @@ impl SystemArgs {
         }
         // Hidden files must stay hidden, and a graded program must not get the grader's variables.
         system.inherits &= !self.for_grader && self.server_folder.is_none();
+        if system.inherits {
+            system.layout.first_allowed_port = first_allowed_port();
+        }
         system.machines.is_graded = self.for_grader;
         if let Some(epoch_ns) = self.date {
             system.layout.epoch_ns = epoch_ns;
@@ -357,6 +360,15 @@ impl SystemArgs {
             repeats_last: self.syscall_log,
         }
     }
+}
+
+/// The lowest port that this user may bind on this machine.
+fn first_allowed_port() -> u16 {
+    if rustix::process::geteuid().is_root() {
+        return 0;
+    }
+    let setting = std::fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
+    setting.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
 /// The store of a suite without a file. Many projects have a package named `store`.

@@ -18,6 +18,8 @@ pub struct Layout {
     pub addresses: SortedMap<u32, Ipv4Addr>,
     /// The server and its port, by the port on the tests' `localhost`.
     pub published: SortedMap<u16, (u32, u16)>,
+    /// The test's own hosts may not bind the ports below this one.
+    pub first_allowed_port: u16,
     /// The servers that start by themselves, each with the earlier ones that must be ready first.
     pub start_order: Vec<(u32, Vec<u32>)>,
     /// The calendar time at which a run begins.

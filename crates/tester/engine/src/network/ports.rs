@@ -21,6 +21,8 @@ impl Network {
         let socket = &self.sockets[&id];
         if !address.ip().is_unspecified() && !self.is_local(socket.host, address.ip()) {
             return Err(Errno::ADDRNOTAVAIL);
+        } else if (1..self.hosts[&socket.host].first_allowed_port).contains(&address.port()) {
+            return Err(Errno::ACCES);
         } else if !socket.is_closed() || self.holds_port(id) || socket.options.is_v6_only && address.is_ipv4()
         {
             return Err(Errno::INVAL);

@@ -23,6 +23,7 @@ pub(super) fn read(top: &Table<'_>, roles: &[Group<'_>], members: &[Member<'_>])
         names: roles.iter().flat_map(|role| &role.ids).map(|&id| (id, hosts::name(id))).collect(),
         addresses: SortedMap::new(),
         published: SortedMap::new(),
+        first_allowed_port: 0,
         start_order: Vec::new(),
         epoch_ns: top.get("date").map_or(Ok(ovid_engine::EPOCH_NS), date)?,
     };

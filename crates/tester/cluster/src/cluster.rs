@@ -218,13 +218,8 @@ impl<'a> Cluster<'a> {
         let names: SortedMap<_, _> =
             machines.keys().map(|&host| (host, blueprint.layout.name_in_trace(host))).collect();
         let node = |(host, machine)| {
-            let (name, address) = (blueprint.name(host), blueprint.address(host));
-            let is_server = blueprint.layout.names.contains_key(&host);
-            let first_port = if is_server { 0 } else { blueprint.layout.first_allowed_port };
-            engine.call(host, move |engine| {
-                engine.network().add_host(host, Some(address));
-                engine.network().allow_ports_from(host, first_port);
-            });
+            let name = blueprint.name(host);
+            join_network(&engine, blueprint, host);
             let (process, starts, conditions, last_replacement, inventory, introduction) = Default::default();
             (
                 host,
@@ -503,6 +498,15 @@ fn networks(blueprint: &Blueprint, host: u32) -> Option<Vec<Attachment>> {
         return Some(Vec::new());
     }
     Some(blueprint.servers.iter().find(|it| it.id == host)?.service.as_ref()?.networks.clone())
+}
+
+fn join_network(engine: &Journal, blueprint: &Blueprint, host: u32) {
+    let (address, is_server) = (blueprint.address(host), blueprint.layout.names.contains_key(&host));
+    let first_port = if is_server { 0 } else { blueprint.layout.first_allowed_port };
+    engine.call(host, move |engine| {
+        engine.network().add_host(host, Some(address));
+        engine.network().allow_ports_from(host, first_port);
+    });
 }
 
 pub const CAPTURE: &str = "run.capture";

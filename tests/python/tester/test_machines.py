@@ -144,7 +144,9 @@ class Ranking(WithSuite):
         words = ["--machine", "order=written", *flags, "--", *UNITTEST]
         # Only a file can leave these two to the seeds.
         if keys := "".join(f"machine.{it} = 'any'\n" for it in ("pids", "seconds") if it in names):
-            self.put("system.toml", f"surroundings = 'inherited'\n{keys}[test]\nsuite = '{shlex.join(UNITTEST)}'")
+            self.put(
+                "system.toml", f"surroundings = 'inherited'\n{keys}[test]\nsuite = '{shlex.join(UNITTEST)}'"
+            )
             words = words[: words.index("--")]
         self.report = self.search(*words, status=status, seeds=seeds)
         return {test["name"].removeprefix("test_t.T.test_"): test for test in self.report["tests"]}

@@ -259,7 +259,9 @@ class LongLoads(InFolder):
         load = "time.sleep(60)\nfor number in range(20): call(str(number)), time.sleep(1)"
         self.put("store.py", STORE)
         self.put("load.py", CALLS + load)
-        servers = '[servers]\nname = "store"\nrun = "python3 -S store.py"\n[test]\nonce = "python3 -S load.py"'
+        servers = (
+            '[servers]\nname = "store"\nrun = "python3 -S store.py"\n[test]\nonce = "python3 -S load.py"'
+        )
         self.put("system.toml", f'faults = ["kill"]\n{servers}')
         shown = self.report("--seeds=3", "--shrink-limit=0", status=1)["shown"]
         self.check_replay(shown)
@@ -269,6 +271,8 @@ class LongLoads(InFolder):
     def test_a_command_that_needs_the_end_of_the_faults_gets_it(self):
         self.put("store.py", STORE)
         self.put("load.py", f"{CALLS}time.sleep(45)\nstored()")
-        servers = '[servers]\nname = "store"\nrun = "python3 -S store.py"\n[test]\nonce = "python3 -S load.py"'
+        servers = (
+            '[servers]\nname = "store"\nrun = "python3 -S store.py"\n[test]\nonce = "python3 -S load.py"'
+        )
         self.put("system.toml", f'faults = ["pause"]\n{servers}\ntimeout = 30')
         self.ovid("--seeds=2", status=0)

@@ -277,7 +277,7 @@ const TABLE: [Row; 9] = [
             draw(tenth, rng).value()
         },
     },
-    // It steps the calendar, which fails a sound test that times itself while a runner announces the next one.
+    // It steps the calendar as a runner announces a test, which fails another one that times itself.
     Row {
         source: Source::Seconds,
         name: "seconds",

@@ -1,4 +1,5 @@
-//! Lets a second seed make some of a run's choices, so that an experiment can change those and keep the others.
+//! Lets a second seed make some of a run's choices, so that an experiment can change those and keep the
+//! others.
 
 use std::fmt;
 use std::str::FromStr;

@@ -51,7 +51,7 @@ pub(crate) fn is_in(binary: &[u8]) -> bool {
 /// Splits the line with which a test begins into its name and the rest.
 pub(crate) fn start(line: &str) -> Option<(&str, &str)> {
     let (name, rest) = line.strip_prefix("test ")?.split_once(" ... ")?;
-    // A child of another test may have printed the word too, and no line break. Only a doctest's name has spaces.
+    // Another test's child may have printed the word, without a line break. Only a doctest's name has spaces.
     let name = name.rsplit_once("test ").filter(|_| !name.contains(" - ")).map_or(name, |(_, name)| name);
     Some((MODES.iter().find_map(|mode| name.strip_suffix(mode)).unwrap_or(name), rest))
 }

@@ -1,6 +1,6 @@
 //! The outcome of all seeds: on the terminal, as [`json`] and as the [`cases`] of `JUnit` XML. The JSON
-//! reports of shards can be merged. The run that is shown gets a folder of [`results`], and the seeds a report
-//! of their [`coverage`]. Until then, [`notices`] name the tests that have failed.
+//! reports of shards can be merged. The run that is shown gets a folder of [`results`], and the seeds a
+//! report of their [`coverage`]. Until then, [`notices`] name the tests that have failed.
 
 mod cases;
 pub(crate) mod coverage;

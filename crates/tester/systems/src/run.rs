@@ -1,10 +1,11 @@
 //! One run of a system, which is the search's [`Subject`].
 //!
 //! Its seed chooses its [`machines`] and [`starts`]. It gets its cluster by [`reuse`], and goes through its
-//! [`stages`]. The tasks of a [`Tester`] [`boot`] the system, drive the [`injector`] of faults, run the test's
-//! [`commands`] and its [`suite`] within their [`timeouts`], and confirm its [`recovery`] from the servers'
-//! [`answers`]. Only a system with clients also has a [`workload`]. The [`verdict`] is the same for all. It
-//! rests on the run's [`evidence`], and may need [`control_runs`]. One command is the run's [`replay`].
+//! [`stages`]. The tasks of a [`Tester`] [`boot`] the system, drive the [`injector`] of faults, run the
+//! test's [`commands`] and its [`suite`] within their [`timeouts`], and confirm its [`recovery`] from the
+//! servers' [`answers`]. Only a system with clients also has a [`workload`]. The [`verdict`] is the same for
+//! all. It rests on the run's [`evidence`], and may need [`control_runs`]. One command is the run's
+//! [`replay`].
 
 mod answers;
 mod boot;

@@ -1,5 +1,5 @@
-//! What the seeds of a plain suite say about its failed tests: which are [`ConstantFailures`], how the others rank, and
-//! which failure is therefore shown.
+//! What the seeds of a plain suite say about its failed tests: which are [`ConstantFailures`], how the others
+//! rank, and which failure is therefore shown.
 
 use ovid_checkers::history::Validity;
 use ovid_search::Scope;

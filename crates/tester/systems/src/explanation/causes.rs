@@ -1,9 +1,9 @@
 //! Finds the cause of the failure that is shown, after it has been shrunk.
 //!
 //! Shrinking explains a race. Any other failure is explained by [`narrowing`] its faults, or else by its
-//! [`continuations`] with other seeds. The [`exact_runs`] move a fault through the [`gaps`] between calls, and
-//! the [`wording`] of the [`findings`] names the [`places`] of those. The [`machine`] can be a cause too, or a
-//! part of one.
+//! [`continuations`] with other seeds. The [`exact_runs`] move a fault through the [`gaps`] between calls,
+//! and the [`wording`] of the [`findings`] names the [`places`] of those. The [`machine`] can be a cause too,
+//! or a part of one.
 
 mod continuations;
 mod exact_runs;
@@ -54,7 +54,8 @@ impl Narrowed {
     }
 }
 
-/// Returns a run with narrower faults and the same failure, and its cause. `repeated` is the rerun of `failed`.
+/// Returns a run with narrower faults and the same failure, and its cause. `repeated` is the rerun of
+/// `failed`.
 fn explain_faults(
     session: &Session<'_>,
     failed: &Recording,

@@ -1,10 +1,10 @@
 //! Ranks the flaky tests of a plain suite by what a real machine must do for each to fail.
 //!
-//! The share of failing seeds says little, since seeds exaggerate. So experiments take away from a failing seed
-//! one thing after another, until only its least deviation from the plain machine is left. That is what the
-//! test [`needs`], and its [`demands`] give the rank. The [`seeds`] that are examined are few. The [`stalls`],
-//! the [`calendar`] and the search for [`polluters`] have experiments of their own. All of them only ask an
-//! [`oracle`], which the [`suite_runs`] answer.
+//! The share of failing seeds says little, since seeds exaggerate. So experiments take away from a failing
+//! seed one thing after another, until only its least deviation from the plain machine is left. That is what
+//! the test [`needs`], and its [`demands`] give the rank. The [`seeds`] that are examined are few. The
+//! [`stalls`], the [`calendar`] and the search for [`polluters`] have experiments of their own. All of them
+//! only ask an [`oracle`], which the [`suite_runs`] answer.
 //!
 //! **Invariant.** A test stops failing the run only if each of its examined failures needs more than an
 //! ordinary machine does, or another order of tests. A test that the budget leaves out fails the run.

@@ -1,9 +1,9 @@
 //! Everything that follows the cluster's one stream of [`Step`]s, to find the moments of faults.
 //!
-//! A step's activity consists of [`calls`], and each has a [`label`]. A planned fault waits for the [`aim`], or
-//! for one of the [`countdowns`]. The survey of [`gaps`] lists moments for further runs. The [`trail`] keeps
-//! the latest labels, by which the [`trigger`] of a saved fault is described and recognised. Both treat the
-//! hosts with the same [`roles`] alike.
+//! A step's activity consists of [`calls`], and each has a [`label`]. A planned fault waits for the [`aim`],
+//! or for one of the [`countdowns`]. The survey of [`gaps`] lists moments for further runs. The [`trail`]
+//! keeps the latest labels, by which the [`trigger`] of a saved fault is described and recognised. Both treat
+//! the hosts with the same [`roles`] alike.
 
 pub(crate) mod aim;
 pub(crate) mod calls;

@@ -1,11 +1,12 @@
 //! Keeps a failure as a test. docs/build/regressions.md is the manual.
 //!
-//! A seed names a run of one program only. So a run leaves a [trail](crate::schedule::watchers::trail) of its hosts'
-//! steps, and a [`failure`] describes each of its faults by a [trigger](crate::schedule::watchers::trigger): the steps
-//! that the fault has followed. A hold is described by its line in the [`source`], and by its [`sequel`].
-//! [`saving`] writes it in a [`format`](mod@format) for people, into a [`folder`] of the user's. Later
-//! commands [`search`] around it: each [`attempt`] has [`rounds`] of the faults after similar steps,
-//! and a [`sweep`] tries the gaps around those steps. The result is a [`check`].
+//! A seed names a run of one program only. So a run leaves a [trail](crate::schedule::watchers::trail) of its
+//! hosts' steps, and a [`failure`] describes each of its faults by a
+//! [trigger](crate::schedule::watchers::trigger): the steps that the fault has followed. A hold is described
+//! by its line in the [`source`], and by its [`sequel`]. [`saving`] writes it in a [`format`](mod@format) for
+//! people, into a [`folder`] of the user's. Later commands [`search`] around it: each [`attempt`] has
+//! [`rounds`] of the faults after similar steps, and a [`sweep`] tries the gaps around those steps. The
+//! result is a [`check`].
 //!
 //! **Invariants.**
 //! - An attempt depends only on the files and on its number, so one command repeats it.

@@ -3,8 +3,8 @@
 //! A random fault hits a window in proportion to its length, so a fix that only narrows the window hides its
 //! bug. But a program has few distinct gaps. The sweep learns them from a run without faults, from the seeds,
 //! and from its own runs, which reveal those of recoveries and retries. It then repeats such a run up to a
-//! gap, from a snapshot, and injects one [fault](crate::schedule::gap_faults) there. The [`agenda`] has the order, and the
-//! [`tally`] the result.
+//! gap, from a snapshot, and injects one [fault](crate::schedule::gap_faults) there. The [`agenda`] has the
+//! order, and the [`tally`] the result.
 //!
 //! The gaps that occur while another fault is in effect come last, with a budget of their own. They get only
 //! crashes, because the seeds already let the faults with longer windows overlap.

@@ -467,7 +467,7 @@ impl Process {
         }
     }
 
-    /// What `wait` reports if a signal has killed it. No core file is written, as if a collector had taken it.
+    /// What `wait` reports if a signal has killed it. There is no core file, as if a collector had it.
     fn status_after(&self, signal: c_int) -> c_int {
         let dumps =
             DUMPING_SIGNALS.contains(&signal) && self.is_dumpable && self.limits.soft(libc::RLIMIT_CORE) > 0;

@@ -426,8 +426,8 @@ fn hash(tracee: Tracee, r: &user_regs_struct, instruction: &Instruction, clock_r
     hasher.finish()
 }
 
-/// These do not show that a thread has left its loop. It reads what a signal's handler has set only after that
-/// has returned, and any computation may allocate memory or wake a thread.
+/// These do not show that a thread has left its loop. It reads what a signal's handler has set only after
+/// that has returned, and any computation may allocate memory or wake a thread.
 const CALLS_INSIDE_LOOPS: [i64; 7] = [
     libc::SYS_rt_sigreturn,
     libc::SYS_futex,

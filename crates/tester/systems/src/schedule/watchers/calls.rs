@@ -1,5 +1,6 @@
 //! A *call* is a message that a host sends, or a use of its disk. A *gap* is the moment just before one. The
-//! sweep and the experiments put their faults into gaps, and a saved fault is described by the calls before it.
+//! sweep and the experiments put their faults into gaps, and a saved fault is described by the calls before
+//! it.
 
 use ovid_cluster::Activity;
 use ovid_engine::{DiskUse, Frame, Position, Probe};

@@ -2,8 +2,8 @@
 //!
 //! A [gap](super::calls) is of one *kind* with those that have the same role of host, the same next call, and
 //! the same previous call or request. These are [labels](Label), so a kind outlasts most edits elsewhere, and
-//! all requests of one type have the same few kinds of gaps. While a fault is in effect, the gaps are of other
-//! kinds.
+//! all requests of one type have the same few kinds of gaps. While a fault is in effect, the gaps are of
+//! other kinds.
 //!
 //! **Invariant.** Up to a wanted gap, a run makes the same calls of the journal as the run that has listed
 //! it.

@@ -6,8 +6,8 @@ use ovid_engine::{DiskUse, Position};
 use super::*;
 use crate::schedule::watchers::calls::{Call, What};
 
-/// Server 1 serves twenty requests of five calls each, one call every 10 ms. A request reads, writes two files,
-/// syncs the second, and replies.
+/// Server 1 serves twenty requests of five calls each, one call every 10 ms. A request reads, writes two
+/// files, syncs the second, and replies.
 struct Model<F> {
     fails: F,
     /// The schedules that have run.

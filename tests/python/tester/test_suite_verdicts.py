@@ -188,7 +188,8 @@ class Verdicts(WithSuite):
         self.assertEqual(found, {"a_queue_can_be_opened": "unknown", "wrong": "failed"})
 
     def test_a_test_that_may_time_a_computation_gets_a_note(self):
-        self.suite(BROKEN, COMPUTING)
+        # No stall of a slow machine lasts that long.
+        self.suite(BROKEN, COMPUTING.replace("0.001", "10"))
         self.search("--", *UNITTEST, status=1, seeds=5)
         self.assertRegex(self.text, r"test_computing\n +Note: it computes for long")
 

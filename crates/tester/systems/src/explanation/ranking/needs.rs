@@ -226,6 +226,8 @@ impl<'a> Reduction<'a> {
             (Demand::Excess, INSTANT)
         } else if self.results.passed.is_empty() {
             (Demand::Nothing, "nothing unusual")
+        } else if self.passes_only_if_slow() {
+            (Demand::Nothing, "a fast machine, or computations that take no time")
         } else {
             (Demand::Nothing, CHANCE)
         };
@@ -235,6 +237,13 @@ impl<'a> Reduction<'a> {
         need.evidence.push("It also fails on the plain machine, and if no thread is held.".to_owned());
         need.evidence.extend(sentence.map(str::to_owned));
         Ok(need)
+    }
+
+    /// A test that times a computation passes where a slow machine happens to stall in it.
+    fn passes_only_if_slow(&self) -> bool {
+        let is_slow = |machine: &Machine| machine.value(Source::Speed) > 0;
+        let fast_failures = self.results.failed.iter().filter(|(_, machine)| !is_slow(machine)).count();
+        fast_failures >= SEEDS_MIN && self.results.passed.iter().all(is_slow)
     }
 
     /// Whether the test fails only where computing takes no time, as if it expects two readings of a clock to
@@ -415,6 +424,8 @@ const RESEEDS_MAX: u64 = 3;
 const PLAIN_SEEDS_MAX: u64 = 6;
 /// A test that fails by chance tells the two machines apart so often at most once in a hundred times.
 const PAIRS_MIN: u64 = 4;
+/// Fewer can agree by chance.
+const SEEDS_MIN: usize = 3;
 const INSTANT: &str = "a machine whose work takes no time";
 const WHOLE_ORDERS_MAX: u64 = 4;
 const CHANCE: &str = "certain random numbers or turns of its threads";

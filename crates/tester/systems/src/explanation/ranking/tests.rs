@@ -168,7 +168,7 @@ fn a_second_and_likelier_way_to_fail_is_not_excused_with_the_first() {
 #[test]
 fn only_a_test_that_always_needs_work_to_take_no_time_is_excused_for_that() {
     check(|case| speed(case) == 0, (Unlikely, "a machine whose work takes no time", 19));
-    check(|case| speed(case) <= 1, (Common, "certain random numbers or turns of its threads", 10));
+    check(|case| speed(case) <= 1, (Common, "a fast machine, or computations that take no time", 4));
 }
 
 #[test]

@@ -194,8 +194,7 @@ fn the_order_of_racing_threads_follows_the_seed() {
 
 #[test]
 fn a_shared_memory_segment_is_inherited_and_ends_with_the_run() {
-    let notices = repeats(&require!(python("segments"))).notices;
-    assert!(matches!(&notices[..], [Notice::Refused(what)] if what.contains("System V")), "{notices:?}");
+    assert_eq!(repeats(&require!(python("segments"))).notices, []);
 }
 
 #[test]

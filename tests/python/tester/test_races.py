@@ -13,6 +13,15 @@ from grading_support import CHECKOUT, DEFAULT_CLOCK, grade
 from systems import OVID, InFolder
 
 RACES = CHECKOUT / "tests/systems/races"
+TRIES = RACES.with_name("tries")
+CHOICES = """import os, threading, time
+order = []
+def work(name):
+    for _ in range(20): order.append(name), time.sleep(0.001)
+threads = [threading.Thread(target=work, args=it) for it in "abc"]
+[it.start() for it in threads], [it.join() for it in threads]
+with open("out", "w") as out: print(os.urandom(8).hex(), "".join(order), file=out)
+"""
 STEPS = """import threading
 def step(): pass
 def work():
@@ -116,6 +125,53 @@ class Races(InFolder):
         length = re.search(r"first +tank_test\.go:\d+ in tank\.pump +stands still for (\d+) ms", self.text)
         self.assertIn(int(length[1]), range(25, 45), self.text)
         self.ovid(*self.command_after("To repeat it"), status=1)
+
+    def explain_stock(self, edit, *flags):
+        """Returns the log of the experiments."""
+        self.require("go")
+        shutil.copy(TRIES / "go.mod", self.folder)
+        self.put("stock_test.go", edit((TRIES / "stock_test.go").read_text()))
+        words = ["--seeds=10", "--machine=plain", "--", "go", "test", *flags]
+        self.text = self.ovid(*words, status=1, RUST_LOG="ovid_search=debug,ovid_engine::journal=debug")
+        self.assertRegex(self.text, r"Cause: a race between a thread at stock_test\.go:2\d and another")
+        # The runs that are shown are whole.
+        self.assertIn("TestAfter", self.ovid(*self.command_after("The nearest run that passes"), status=0))
+        return re.findall(r"search: experiment .* is_partial=(\w+) Some\((\w+)", self.text)
+
+    def test_the_experiments_on_one_test_leave_out_the_rest_of_its_suite(self):
+        experiments = self.explain_stock(str)
+        self.assertGreater(experiments.count(("true", "Passes")), 3, experiments)
+        self.assertGreater(experiments.count(("true", "SameFailure")), 3, experiments)
+        # The test before it takes a second.
+        starts = [int(it) for it in re.findall(r"restored a snapshot at_ms=(\d+)", self.text)]
+        self.assertGreater(sum(start > 900 for start in starts), 8, starts)
+        self.assertIn("2 passed", self.ovid(*self.command_after("To repeat it"), status=1))
+
+    def test_only_the_experiments_end_a_hang_early(self):
+        experiments = self.explain_stock(lambda it: it.replace('t.Fatal("it was sold twice")', "select {}"))
+        self.assertIn(("true", "SameFailure"), experiments)
+        self.assertNotIn(("false", "SameFailure"), experiments)
+        replayed = self.ovid(*self.command_after("To repeat it"), status=1)
+        self.assertIn("in 600.0 virtual seconds", replayed)
+        self.assertNotIn("is not that of", replayed)
+
+    def test_a_second_seed_changes_only_its_own_kind_of_choices(self):
+        self.put("choices.py", CHOICES)
+        self.put("system.toml", '[test]\nonce = "/usr/bin/python3 -S choices.py"\n')
+
+        def choices(*flags):
+            self.ovid("--seed=1", *flags, status=0)
+            return (self.folder / "store/latest/nodes/test/out").read_text().split()
+
+        unheld, held = choices("--holds=0"), choices()
+        for flags, usual, changes in [
+            (["--holds=0", "--reseed=random:2"], unheld, [True, False]),
+            (["--holds=0", "--reseed=turns:2"], unheld, [False, True]),
+            (["--holds=0", "--reseed=holds:2"], unheld, [False, False]),
+            (["--reseed=holds:2"], held, [False, True]),
+        ]:
+            with self.subTest(flags):
+                self.assertEqual([one != other for one, other in zip(choices(*flags), usual)], changes)
 
     def test_a_worker_of_node_is_held_between_two_writes(self):
         self.require("node")

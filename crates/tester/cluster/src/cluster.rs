@@ -145,6 +145,9 @@ struct Node {
     last_shape: u64,
     /// What all its processes have printed.
     output_bytes: u64,
+    /// How often they have printed, and the count for which a task waits.
+    writes: u64,
+    awaited_writes: u64,
     /// How many lines of standard output its latest command had completed at each time.
     line_times: Vec<(usize, Time)>,
     /// What a container's processes have printed, in order.
@@ -240,6 +243,8 @@ impl<'a> Cluster<'a> {
                     was_healthy: false,
                     last_shape: 0,
                     output_bytes: 0,
+                    writes: 0,
+                    awaited_writes: 0,
                     inventory,
                     introduction,
                 },

@@ -29,7 +29,7 @@ impl Edge {
         self.fails.abs_diff(self.beyond) <= 1
     }
 
-    fn surrounds(self, value: u64) -> bool {
+    pub(crate) fn surrounds(self, value: u64) -> bool {
         self.fails.min(self.beyond) < value && value < self.fails.max(self.beyond)
     }
 }
@@ -37,12 +37,25 @@ impl Edge {
 /// Narrows an edge until it is sharp, or until `answer` returns `None` because its budget has ended. The
 /// `guess` is tried first. Failure need not be monotonic, so this finds one of possibly several edges.
 pub fn bisect<E>(
-    mut edge: Edge,
+    edge: Edge,
     mut guess: Option<u64>,
+    answer: impl FnMut(u64) -> Result<Option<Answer>, E>,
+) -> Result<Edge, E> {
+    let next = |edge: Edge| {
+        let middle = (!edge.is_sharp()).then(|| edge.fails.midpoint(edge.beyond));
+        guess.take().filter(|&it| edge.surrounds(it)).or(middle)
+    };
+    bisect_by(edge, next, answer)
+}
+
+/// Like [`bisect`], but `next` chooses each value inside the edge, and says when that is sharp enough.
+pub(crate) fn bisect_by<E>(
+    mut edge: Edge,
+    mut next: impl FnMut(Edge) -> Option<u64>,
     mut answer: impl FnMut(u64) -> Result<Option<Answer>, E>,
 ) -> Result<Edge, E> {
-    while !edge.is_sharp() {
-        let value = guess.take().filter(|&it| edge.surrounds(it)).unwrap_or(edge.fails.midpoint(edge.beyond));
+    while let Some(value) = next(edge) {
+        assert!(edge.surrounds(value), "each run narrows the edge");
         match answer(value)? {
             Some(Answer::SameFailure) => edge.fails = value,
             Some(other) => (edge.beyond, edge.answer) = (value, Some(other)),

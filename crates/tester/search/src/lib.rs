@@ -4,7 +4,7 @@
 //! [`Report`]. A [`Session`] runs many cases: [`Seeds`] and a [`Sweep`] between them, the attempts at
 //! shrinking a failure, and the one run that a person [`Visit`]s. A [`RunHash`] recognises a run on another
 //! machine, and [`Results`] is its folder in the [`store`]. A [`Budget`] limits a search by counted work.
-//! [`Experiments`] on a failure find its [`Cause`].
+//! [`Experiments`] on a failure find its [`Cause`], and may need only an [`Excerpt`] of each run.
 //!
 //! A case may fix the [`Machine`], which its seed otherwise chooses.
 //!
@@ -17,6 +17,7 @@ mod bisection;
 mod budget;
 mod case;
 mod cause;
+mod excerpt;
 mod machine;
 mod process;
 mod progress;
@@ -39,10 +40,11 @@ pub use self::bisection::{Answer, Edge, bisect};
 pub use self::budget::{Budget, work_of};
 pub use self::case::{Case, Choices, Happened, Numbers, Selection};
 pub use self::cause::{Cause, Line, Place};
+pub use self::excerpt::Excerpt;
 pub use self::machine::{Day, Machine, Scope, Source, TimeOfDay};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
 pub use self::progress::{Pace, is_past, print_costs, progress_bar, real_now};
-pub use self::recording::threads::{LONGEST_HOLD, Threads};
+pub use self::recording::threads::{FailedTest, LONGEST_HOLD, Threads};
 pub use self::recording::transcript::{earlier_transcript, repeatability};
 pub use self::recording::{Explanation, Recording, Symptom, leak_notes};
 pub use self::replay::{RunHash, digest_of_files};

@@ -35,6 +35,8 @@ pub struct Recording<E, F = ()> {
     pub hash: u64,
     /// Whether the run finished, rather than being interrupted or abandoned.
     pub is_complete: bool,
+    /// Whether it has ended as soon as an experiment had its answer. Its hash is then not that of its case.
+    pub is_partial: bool,
     /// Whether the run has continued from a snapshot.
     pub is_restored: bool,
     /// Its [`work_of`](crate::work_of), without a start that runs can share.
@@ -106,6 +108,7 @@ impl<E, F> Recording<E, F> {
             folder,
             began: Time::ZERO,
             is_complete: !report.is_interrupted,
+            is_partial: false,
             is_restored: false,
             work: Duration::ZERO,
             validity: report.validity,

@@ -32,6 +32,7 @@ use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use self::measuring::{Measured, Measurement};
 use crate::budget::Budget;
 use crate::case::{Case, Selection};
+use crate::excerpt::Excerpt;
 use crate::lock;
 use crate::machine::Machine;
 use crate::progress::{Pace, ProgressLog, progress_bar};
@@ -87,6 +88,8 @@ pub struct Session<'a, S: Subject> {
 enum Mode<'a> {
     /// As one of many runs, which may share snapshots.
     Shared,
+    /// The same, and only a part of it is needed.
+    Excerpt(&'a Excerpt),
     FromStart,
     /// From the start, with a log of system calls.
     Logged,
@@ -155,6 +158,17 @@ impl<'a, S: Subject> Session<'a, S> {
         is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
         bar: &ProgressBar,
     ) -> anyhow::Result<Option<(usize, Recorded<S>)>> {
+        self.first_in(Mode::Shared, count, case, is_wanted, bar)
+    }
+
+    fn first_in(
+        &self,
+        mode: Mode<'_>,
+        count: usize,
+        case: impl Fn(usize) -> Case<S::Schedule> + Sync,
+        is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<Option<(usize, Recorded<S>)>> {
         let found = Mutex::new(None);
         let end = AtomicUsize::new(count);
         self.in_parallel(&end, |place| {
@@ -162,7 +176,7 @@ impl<'a, S: Subject> Session<'a, S> {
             if count > 1 {
                 bar.set_prefix(format!(", run {} of {count}", place + 1));
             }
-            let recording = self.record(&case(place), Mode::Shared, bar, is_needed)?;
+            let recording = self.record(&case(place), mode, bar, is_needed)?;
             if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
                 let mut found = lock(&found);
                 if found.as_ref().is_none_or(|&(other, _)| place < other) {
@@ -219,6 +233,15 @@ impl<'a, S: Subject> Session<'a, S> {
         }
         let bar = progress_bar("checking that the run repeats", 1, case.time_limit_s);
         self.workers.install(|| self.record(case, Mode::FromStart, &bar, || true)).map(Some)
+    }
+
+    /// A run that can be shown in place of an experiment's, and its rerun.
+    fn with_rerun(&self, run: Recorded<S>) -> anyhow::Result<(Recorded<S>, Option<Recorded<S>>)> {
+        if run.is_partial && !self.is_stopped() {
+            return self.run_twice(&run.case);
+        }
+        let rerun = self.repeat(&run.case)?;
+        Ok((run, rerun))
     }
 
     /// Runs a case once more with a log of system calls. Returns `None` if that run does not finish.
@@ -300,13 +323,15 @@ impl<'a, S: Subject> Session<'a, S> {
         // A person's time at a debugger is no slowness.
         let pace = visit.is_none().then(|| Pace::new(bar, seed, &self.has_explained_pace, self.stop));
         let logs_calls = matches!(mode, Mode::Logged) || self.settings.logs_calls;
-        let has_successors = matches!(mode, Mode::Shared) && !logs_calls;
+        let has_successors = matches!(mode, Mode::Shared | Mode::Excerpt(_)) && !logs_calls;
+        let excerpt = if let Mode::Excerpt(excerpt) = mode { Some(excerpt) } else { None };
         let mut attempt = |has_successors| {
             let trial = Trial {
                 case: case.clone(),
                 folder: &folder,
                 stop: self.stop,
                 has_successors,
+                excerpt: excerpt.filter(|_| has_successors),
                 logs_calls,
                 agent: self.agent(),
                 visit,

@@ -12,6 +12,7 @@ use super::case::Case;
 use super::recording::Recording;
 use super::visit::{Agent, Visit};
 use crate::case::Choices;
+use crate::excerpt::Excerpt;
 use crate::progress::Pace;
 use crate::report::Report;
 
@@ -48,6 +49,8 @@ pub struct Trial<'a, F = ()> {
     pub stop: &'a Arc<AtomicBool>,
     /// Whether it is one of many, which may share a snapshot. Otherwise it must run from the start.
     pub has_successors: bool,
+    /// Set if only a part of the run is needed. Such a trial has successors.
+    pub excerpt: Option<&'a Excerpt>,
     /// Whether it writes a log of system calls into its folder. Such a trial has no successors.
     pub logs_calls: bool,
     pub agent: Option<Agent>,

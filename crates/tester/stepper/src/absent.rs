@@ -113,6 +113,11 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn amend_preemption(&mut self, _: Option<crate::Preemption>) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn set_hold_count(&mut self, _: u64) {
         match self.0 {}
     }

@@ -46,6 +46,13 @@ pub struct Sighting {
     pub site: u64,
 }
 
+impl HoldPoint {
+    /// The point has no effect on the steps that begin before this time.
+    pub fn effective_from_ns(&self) -> u64 {
+        self.from_ns.saturating_sub(crate::STEP_NS_MAX)
+    }
+}
+
 impl Sighting {
     /// During the hold, an instruction is seen only so many times.
     pub const VISITS_MAX: u8 = 64;

@@ -607,5 +607,6 @@ pub const BOOT_NS: u64 = 1_000_000_000_000;
 const CPUS: u64 = 4;
 /// The path at which every program sees its [`Program::folder`], so that the real path cannot affect a run.
 pub const WORKING_DIRECTORY: &str = "/dev/shm/node";
+const STEP_NS_MAX: u64 = 1_000_000;
 const MACHINE_SOCKET: &str = "connects to the machine's socket";
 const BREAKPOINT: &str = "calls breakpoint()";

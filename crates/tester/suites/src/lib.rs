@@ -8,8 +8,8 @@
 //! over all seeds.
 //!
 //! A run may have another [`order`] of the tests, which fills the [`slots`] of its commands. The [`output`]
-//! of a part is read as a stream. A [`watchdog`] ends a part that makes no progress, and a [`catalog`] keeps
-//! the results of many seeds in the space of one.
+//! of a part is read as a stream. A [`watchdog`] ends a part that makes no progress, and experiments end its
+//! [`hangs`] sooner. A [`catalog`] keeps the results of many seeds in the space of one.
 //!
 //! This crate does not depend on a cluster. The caller runs each part and provides its [`Outputs`].
 //!
@@ -24,6 +24,7 @@ mod go;
 mod go_json;
 mod go_plan;
 mod gradescope;
+mod hangs;
 mod java;
 mod junit;
 mod libtest;
@@ -49,6 +50,7 @@ use ovid_shell::Command;
 use regex_lite::Regex;
 
 pub use self::catalog::{Catalog, Detail, PackedTests};
+pub use self::hangs::{Durations, HangLimits};
 pub use self::output::{Output, read_report};
 pub use self::part::{Installation, Outputs, Part, is_report, is_runner_report};
 pub use self::preparation::{BuildFailure, build};
@@ -56,7 +58,7 @@ pub use self::progress::Progress;
 pub use self::reading::{Failure, FirstFailure, Grading, Mark, Outcome, Reading, TestResult, failed_tests};
 pub use self::reporters::{files_for_imports, watch_imports_in};
 pub use self::runner::{ends_with_known_runner, ends_with_runner};
-pub use self::timeline::{Difference, DifferenceKind};
+pub use self::timeline::{Difference, DifferenceKind, Stretch};
 pub use self::watchdog::{Expiry, Timeouts, Watchdog};
 
 #[derive(Clone, Debug, Default)]

@@ -272,6 +272,7 @@ impl Part {
             }
         }
         printed.iter().try_for_each(Output::check)?;
+        reading.tests.iter_mut().for_each(|test| go::remove_marks(&mut test.message));
         Ok(reading)
     }
 

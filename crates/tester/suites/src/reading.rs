@@ -90,7 +90,7 @@ pub struct Reading {
 }
 
 /// A moment in a runner's report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 pub enum Mark {
     /// When this line of standard output was complete. They count from 0.
     Line(usize),

@@ -40,6 +40,13 @@ pub enum DifferenceKind {
     Listing(String),
 }
 
+/// A time in which a test has run without a pause.
+pub struct Stretch<'a> {
+    pub test: &'a str,
+    pub length: Duration,
+    pub has_ended: bool,
+}
+
 /// Whose a difference is.
 #[derive(Clone, Copy)]
 enum Owner<'a> {
@@ -102,7 +109,40 @@ impl Reading {
     }
 }
 
+impl Reading {
+    /// Each stretch in which a test has run from a known moment on, and whether it has ended. `part` is the
+    /// time of the command so far.
+    pub fn stretches(
+        &self,
+        part: &RangeInclusive<Time>,
+        time_of: impl Fn(Mark) -> Option<Time>,
+    ) -> impl Iterator<Item = Stretch<'_>> {
+        // A test may have replaced its clock.
+        let time = move |mark: Mark| time_of(mark).filter(|at| part.contains(at));
+        self.spans.iter().filter_map(move |Span { test, from, to }| {
+            let end = to.map_or(Some(*part.end()), &time)?;
+            Some(Stretch { test, length: end.since(time((*from)?)?), has_ended: to.is_some() })
+        })
+    }
+
+    /// Whether the rest of the part cannot change the result of a test that runs only once. A runner may add
+    /// to a failure's message until the next test begins, or take it from the output of the whole part.
+    pub fn is_past(&self, test: &str) -> bool {
+        let Some(end) = self.spans.iter().find(|it| it.test == test).and_then(|it| it.to) else {
+            return false;
+        };
+        let is_whole = |it: &TestResult| it.outcome != Outcome::Failed || !it.message.is_empty();
+        self.tests.iter().any(|it| it.name == test && is_whole(it))
+            && self.spans.iter().any(|it| it.test != test && it.from >= Some(end))
+    }
+}
+
 impl TestResult {
+    /// Whether a failed test has run without a pause, and was not repeated.
+    pub fn has_run_once(&self) -> bool {
+        self.times.len() == 1
+    }
+
     /// Whether a failed test has run at some time of `during`.
     fn overlaps(&self, during: &RangeInclusive<Time>) -> bool {
         self.times.iter().any(|own| own.start() <= during.end() && during.start() <= own.end())

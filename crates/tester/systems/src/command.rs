@@ -176,7 +176,8 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         if steady.explains(&recording.evidence) {
             remarks.push(NOT_FLAKY.to_owned());
         } else {
-            remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), &checks)?);
+            let rate = rate_of(recording, &summaries);
+            remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), rate, &checks)?);
         }
     } else if let Some(saved::Recurrence { mut run, mut repeated, remark }) = recurrence {
         summaries.push(summarise(&run));
@@ -197,6 +198,12 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     outcome.publish(args, system.redaction.clone())?;
     session.visit_breakpoints(with_breakpoint, args.for_grader);
     Ok(outcome.validity())
+}
+
+/// A failure of the sweep, or of an experiment, counts as one seed's.
+fn rate_of(failed: &Recording, summaries: &[Summary]) -> saved::Rate {
+    let failures = summaries.iter().filter(|it| it.symptom.is_some() && it.symptom == failed.symptom).count();
+    saved::Rate { failures: failures.max(1) as u64, runs: summaries.len() as u64 }
 }
 
 /// Runs the seeds, and the sweep between them.

@@ -33,13 +33,14 @@ use clap::ValueEnum as _;
 use ovid_agent::sorted::SortedSet;
 use ovid_checkers::sanitizers::Policy;
 use ovid_cluster::{
-    Blueprint, CONTROL_PROGRAM, Kind, Limit, Limits, MACHINE_SOCKETS, NodeFiles, Room, SECONDS_MAX,
+    Blueprint, CONTROL_PROGRAM, Kind, Limit, Limits, MACHINE_SOCKETS, NodeFiles, Room, SECONDS_MAX, Server,
 };
 use ovid_engine::FixedHasher;
 use ovid_images::compose::Project;
 use ovid_maelstrom::options::Options;
 use ovid_search::{Choices, LONGEST_HOLD};
 use ovid_shell::Command;
+use ovid_suites::HangLimits;
 use ovid_trace::redaction::Redaction;
 
 use self::document::{Item, Mistake, Table};
@@ -78,6 +79,8 @@ pub(crate) struct System {
     pub(crate) machines: Machines,
     /// Set once a run has asked for a power loss for which it was not prepared.
     pub(crate) needs_tracking: AtomicBool,
+    /// Set when the seeds are over.
+    pub(crate) hang_limits: OnceLock<HangLimits>,
     /// Whether the runs of a search list their gaps, for a [sweep](crate::search::sweep).
     pub(crate) is_swept: bool,
     /// A hash of the file.
@@ -225,12 +228,7 @@ impl System {
         let clients: Vec<_> = servers.iter().filter(|it| it.client.is_some()).map(|it| it.id).collect();
         let fault_interval =
             seconds(&top, "fault-interval", 0.05..=3600.0)?.unwrap_or(Duration::from_secs(3));
-        let mut test_faults =
-            fault_kinds::list(top.get("faults"), servers.first().map_or(&[], |it| &it.custom))?;
-        if servers.is_empty() && !test_faults.iter().all(|kind| kind.hits_clients()) {
-            top.require("servers", "[servers], or list only client-pause and client-kill")?;
-        }
-        test_faults.retain(|kind| kind.hits_clients());
+        let test_faults = test_faults(&top, &servers)?;
         let default_progress_s = 60 + compose.as_ref().map_or(0, |it| it.health_delay().as_secs());
         let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
         let setup = top.get("setup").map(|item| scope.script(item)).transpose()?;
@@ -275,6 +273,7 @@ impl System {
             has_date: top.get("date").is_some(),
             machines: Machines::read(&top)?,
             needs_tracking: AtomicBool::new(false),
+            hang_limits: OnceLock::new(),
             is_swept: false,
             redaction: Redaction::default(),
         };
@@ -326,6 +325,16 @@ fn is_general(key: &str) -> bool {
 
 fn seconds(table: &Table<'_>, key: &str, range: RangeInclusive<f64>) -> Result<Option<Duration>, Mistake> {
     table.get(key).map(|item| item.number(range).map(Duration::from_secs_f64)).transpose()
+}
+
+/// The kinds of faults that may hit the test's own hosts.
+fn test_faults(top: &Table<'_>, servers: &[Server]) -> Result<Vec<Kind>, Mistake> {
+    let mut kinds = fault_kinds::list(top.get("faults"), servers.first().map_or(&[], |it| &it.custom))?;
+    if servers.is_empty() && !kinds.iter().all(|kind| kind.hits_clients()) {
+        top.require("servers", "[servers], or list only client-pause and client-kill")?;
+    }
+    kinds.retain(|kind| kind.hits_clients());
+    Ok(kinds)
 }
 
 fn limits(top: &Table<'_>) -> Result<Limits, Mistake> {

@@ -5,13 +5,14 @@
 //! test's [`commands`] and its [`suite`] within their [`timeouts`], and confirm its [`recovery`] from the
 //! servers' [`answers`]. Only a system with clients also has a [`workload`]. The [`verdict`] is the same for
 //! all. It rests on the run's [`evidence`], and may need [`control_runs`]. One command is the run's
-//! [`replay`].
+//! [`replay`]. Experiments on a suite run only [`excerpts`] of it.
 
 mod answers;
 mod boot;
 mod commands;
 mod control_runs;
 pub(crate) mod evidence;
+mod excerpts;
 mod injector;
 pub(crate) mod machines;
 mod recovery;
@@ -34,7 +35,7 @@ use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_cluster::Context;
 use ovid_search::{Choices, Machine, Report, Reseed, Source, Subject, Visit};
-use ovid_suites::Suite;
+use ovid_suites::{HangLimits, Suite};
 
 pub(crate) use self::commands::COMMANDS;
 use self::evidence::{Evidence, TestLog};
@@ -60,6 +61,8 @@ struct Tester<'a> {
     reseed: Option<Reseed>,
     visit: Option<Arc<Visit>>,
     control: Option<Control>,
+    /// Set in the experiments that follow the seeds.
+    hang_limits: Option<&'a HangLimits>,
     watchers: Rc<RefCell<Watchers>>,
     log: Rc<RefCell<TestLog>>,
     /// The system's suite, if this run has another order or choice of its tests.
@@ -110,7 +113,21 @@ impl<'a> Tester<'a> {
             system.test.suite.as_ref().and_then(|it| it.arranged(shuffle, &trial.case.selection.tests));
         let (log, arranged) = (Rc::default(), arranged.map(Rc::new));
         let reseed = trial.case.reseed;
-        Self { context, system, seed, machine, time_limit, reseed, visit, control, watchers, log, arranged }
+        let hang_limits = system.hang_limits.get().filter(|_| trial.has_successors);
+        Self {
+            context,
+            system,
+            seed,
+            machine,
+            time_limit,
+            reseed,
+            visit,
+            control,
+            hang_limits,
+            watchers,
+            log,
+            arranged,
+        }
     }
 
     fn suite(&self) -> Option<&Suite> {

@@ -47,6 +47,18 @@ impl Cluster<'_> {
         finished
     }
 
+    /// How often a host's processes have printed.
+    pub fn writes(&self, host: u32) -> u64 {
+        self.nodes[&host].writes
+    }
+
+    /// Whether they have printed so often. If not, the tasks are polled when they have.
+    pub fn await_writes(&mut self, host: u32, count: u64) -> bool {
+        let node = self.node(host);
+        node.awaited_writes = count;
+        node.writes >= count
+    }
+
     /// When a line of the standard output of a host's latest command was complete. They count from 0.
     pub fn time_of_line(&self, host: u32, line: usize) -> Option<Time> {
         self.nodes[&host].line_times.get(self.write_of_line(host, line)).map(|&(_, at)| at)

@@ -148,6 +148,8 @@ impl Cluster<'_> {
         }
         let node = self.nodes.get_mut(&host).expect("it has run a program");
         let Some(process) = &mut node.process else { return Ok(()) };
+        node.writes += 1;
+        self.has_changed |= node.writes == node.awaited_writes;
         let had_report = self.seen.sanitizers.is_failure();
         self.seen.sanitizers.scan(
             &node.name,

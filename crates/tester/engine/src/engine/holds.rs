@@ -57,6 +57,14 @@ impl Engine {
         }
     }
 
+    /// Changes only the last holds; see [`Stepper::amend_preemption`](ovid_stepper::Stepper::amend_preemption).
+    pub fn amend_preemption(&mut self, preemption: Preemption) {
+        assert!(self.holds.preemption.replace(preemption).is_some(), "threads are held already");
+        for (&host, process) in &mut self.running {
+            process.stepper.amend_preemption(self.holds.preemption_of(host));
+        }
+    }
+
     /// Asks a host for a hold that a request can meet, or withdraws that. Returns false if none can be
     /// expected.
     pub fn await_hold(&mut self, host: u32, is_awaited: bool) -> bool {

@@ -12,6 +12,7 @@ use super::stacks::{brief, grouped};
 pub(super) struct Incidents {
     /// With their hosts.
     all: Vec<(u32, Incident)>,
+    watches_goroutines: bool,
     goroutines: Vec<String>,
 }
 
@@ -33,13 +34,22 @@ impl Engine {
         self.incidents.all.clone()
     }
 
-    /// Describes the goroutines that were blocked when test binaries of Go ended, since the last call.
+    /// Go prints its stacks with a system call for each word, which can cost more than the tests.
+    pub fn watch_goroutines(&mut self) {
+        self.incidents.watches_goroutines = true;
+    }
+
+    /// Describes the goroutines that were blocked when test binaries of Go ended, since the last call. They
+    /// must have been [watched](Self::watch_goroutines).
     pub fn take_blocked_goroutines(&mut self) -> Vec<String> {
         std::mem::take(&mut self.incidents.goroutines)
     }
 
     /// Call this when a test binary of Go is about to exit. The run is not affected.
     pub(super) fn note_blocked_goroutines(&mut self, host: u32, process: i32) {
+        if !self.incidents.watches_goroutines {
+            return;
+        }
         let copy = match self.scratch_copy() {
             Ok(copy) => copy,
             Err(error) => return log::debug!("engine: no copy for goroutines host={host}: {error}"),

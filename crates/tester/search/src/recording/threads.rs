@@ -17,8 +17,16 @@ pub struct Threads {
     trail: Vec<Sighting>,
     stacks: Vec<Vec<Frame>>,
     deadlocks: Vec<String>,
-    /// When the first failed test of a suite has run.
-    pub test_span: Option<RangeInclusive<Time>>,
+    /// The first test of a suite that has failed.
+    pub failed_test: Option<FailedTest>,
+}
+
+/// A test whose holds can be examined apart from the rest of its suite.
+#[derive(Clone)]
+pub struct FailedTest {
+    /// `None` if it has run several times, so that its first result is not its last.
+    pub name: Option<String>,
+    pub during: RangeInclusive<Time>,
 }
 
 impl Threads {
@@ -31,7 +39,7 @@ impl Threads {
         };
         let holds = engine.holds().into_iter().map(|(host, hold)| (host, name(host), hold)).collect();
         let (trail, stacks) = (engine.trail().to_vec(), engine.held_stacks().to_vec());
-        Self { holds, trail, stacks, deadlocks, test_span: None }
+        Self { holds, trail, stacks, deadlocks, failed_test: None }
     }
 
     /// For a failure that needs no hold.
@@ -103,7 +111,7 @@ impl<E, F> Recording<E, F> {
 
     /// The notes on a run that has failed.
     pub(super) fn notes_on_threads(&self) -> Vec<String> {
-        let Threads { holds, deadlocks, test_span, .. } = &self.threads;
+        let Threads { holds, deadlocks, failed_test, .. } = &self.threads;
         let seconds = |ns| Duration::from_nanos(ns).as_secs_f64();
         let describe = |(_, host, hold): &(u32, String, Hold)| {
             format!("\n  {:.6} s  {host}: {}.", seconds(hold.during_ns.start), hold.text)
@@ -118,7 +126,7 @@ impl<E, F> Recording<E, F> {
             return notes;
         }
         let overlaps = |(.., hold): &&(u32, String, Hold)| match self.symptom {
-            _ if test_span.is_some() => false,
+            _ if failed_test.is_some() => false,
             Some(Symptom::Trouble(_)) => seconds(hold.during_ns.end + CRASH_NS) >= self.seconds(),
             _ => self.witnesses.iter().any(|begun| {
                 (hold.during_ns.start.saturating_sub(MARGIN_NS)..hold.during_ns.end)

@@ -25,10 +25,13 @@ impl<S: Subject> Session<'_, S> {
             return Ok(false);
         }
         self.stop_using_snapshots();
+        let why = match failed.leaks().next() {
+            Some(_) => "The real machine has influenced it",
+            None => "That is a defect in ovid's snapshots, not in your program",
+        };
         print_note(&format!(
             "Seed {} failed when it continued from a snapshot, in a way that two identical runs from the \
-             start do not show. That is a defect in ovid's snapshots, not in your program, so the run does \
-             not count. All further runs begin at the start.",
+             start do not show. {why}, so the run does not count. All further runs begin at the start.",
             failed.case.seed
         ));
         Ok(true)

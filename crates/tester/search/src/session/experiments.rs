@@ -6,10 +6,11 @@
 use indicatif::ProgressBar;
 use ovid_agent::time::Time;
 
-use super::{Recorded, Session};
+use super::{Mode, Recorded, Session};
 use crate::bisection::{Answer, Edge, bisect};
 use crate::case::{Case, Numbers};
 use crate::cause::Cause;
+use crate::excerpt::Excerpt;
 use crate::progress::progress_bar;
 use crate::recording::{Explanation, Recording};
 use crate::seconds::exact_seconds;
@@ -19,6 +20,8 @@ use crate::subject::Subject;
 pub struct Experiments<'a, S: Subject> {
     session: &'a Session<'a, S>,
     judge: Judge<'a, S>,
+    /// Set if the next runs need not be whole.
+    pub(super) excerpt: Option<Excerpt>,
     runs: u32,
     runs_max: u32,
     is_cut_short: bool,
@@ -86,7 +89,7 @@ impl<'a, S: Subject> Experiments<'a, S> {
         runs_max: u32,
     ) -> Self {
         let bar = progress_bar("looking for the cause", 0, 0);
-        Self { session, judge: Box::new(judge), runs: 0, runs_max, is_cut_short: false, bar }
+        Self { session, judge: Box::new(judge), excerpt: None, runs: 0, runs_max, is_cut_short: false, bar }
     }
 
     /// Replaces the usual budget, unless there is none.
@@ -113,14 +116,16 @@ impl<'a, S: Subject> Experiments<'a, S> {
             None
         } else {
             self.runs += 1;
-            self.session.first_of(1, |_| case.clone(), |_, _| true, &self.bar)?
+            let mode = self.excerpt.as_ref().map_or(Mode::Shared, Mode::Excerpt);
+            self.session.first_in(mode, 1, |_| case.clone(), |_, _| true, &self.bar)?
         };
         let run = found.map(|(_, run)| run).filter(|_| !self.session.is_stopped());
         self.is_cut_short |= run.is_none();
         log::debug!(
-            "search: experiment holds={:?} point={:?} {:?}",
+            "search: experiment holds={:?} point={:?} is_partial={} {:?}",
             case.holds,
             case.hold_point,
+            run.as_ref().is_some_and(|it| it.is_partial),
             run.as_ref().map(&self.judge)
         );
         Ok(run.map(|run| Experiment { answer: (self.judge)(&run), run }))

@@ -12,9 +12,11 @@ use ovid_engine::{Hold, HoldPoint, Sighting, SourceLine};
 
 use super::experiments::{Experiment, Experiments, RunsAtEdge};
 use super::{Recorded, Session};
-use crate::bisection::{Answer, Edge};
+use crate::bisection::{Answer, Edge, bisect_by};
 use crate::case::Case;
+use crate::excerpt::Excerpt;
 use crate::recording::Recording;
+use crate::recording::threads::FailedTest;
 use crate::subject::Subject;
 
 /// The smallest run that was found to fail. Without its last hold, it does not.
@@ -57,20 +59,20 @@ pub(super) struct Reduced<E, F> {
 
 impl<S: Subject> Session<'_, S> {
     /// Returns `None` if the case does not fail, if it needs no hold, or if the budget ends too early to
-    /// tell. It takes about 10 to 15 runs. `during` says when the failed test has run in a run that `fails`.
+    /// tell. It takes about 10 to 15 runs. `test_of` finds the failed test in a run that `fails`.
     pub fn least_holds(
         &self,
         case: &Case<S::Schedule>,
         fails: impl Fn(&Recorded<S>) -> bool,
-        during: impl Fn(&Recorded<S>) -> Option<RangeInclusive<Time>>,
+        test_of: impl Fn(&Recorded<S>) -> Option<FailedTest>,
         runs_max: u32,
     ) -> anyhow::Result<Option<LeastHolds<S::Schedule>>> {
         let judge = |run: &Recorded<S>| if fails(run) { Answer::SameFailure } else { Answer::Passes };
         let mut experiments = Experiments::new(self, judge, runs_max);
         let Some(failed) = experiments.failing(case)? else { return Ok(None) };
         let is_alone = !self.subject.choices().has_time_limit();
-        let reduced = experiments.reduce_holds(&failed, during(&failed).as_ref(), is_alone)?;
-        Ok(reduced.and_then(|it| it.summary(during(&it.run).as_ref())))
+        let reduced = experiments.reduce_holds(&failed, test_of(&failed).as_ref(), is_alone)?;
+        Ok(reduced.and_then(|it| it.summary(test_of(&it.run).as_ref().map(|test| &test.during))))
     }
 }
 
@@ -99,13 +101,16 @@ impl<E, F: Clone> Reduced<E, F> {
 
 impl<S: Subject> Experiments<'_, S> {
     /// `is_alone` says that no request or fault has a time of its own, which earlier holds would have met.
+    /// All further runs may be partial.
     pub(super) fn reduce_holds(
         &mut self,
         failed: &Recorded<S>,
-        during: Option<&RangeInclusive<Time>>,
+        test: Option<&FailedTest>,
         is_alone: bool,
     ) -> anyhow::Result<Option<Reduced<S::Evidence, S::Schedule>>> {
         let Some((host, last)) = failed.threads.last_hold() else { return Ok(None) };
+        let during = test.map(|it| &it.during);
+        self.excerpt = Some(Excerpt { test: test.and_then(|it| it.name.clone()), unlimited_until: None });
         if let Some(point) = failed.case.hold_point {
             let survey =
                 self.survey(&failed.case, failed.case.holds.unwrap_or(0), point.host, window_of(point))?;
@@ -182,11 +187,25 @@ impl<S: Subject> Experiments<'_, S> {
         } else {
             during.map_or(0, |it| before(it.start()))
         };
-        let RunsAtEdge { edge, failing, .. } = self.bisect(Edge::new(count, 0), Some(guess), with)?;
+        let first =
+            during.and_then(|it| failed.threads.holds().find(|hold| hold.number > before(it.start())));
+        self.share_until(first);
+        let found = self.bisect(Edge::new(count, 0), Some(guess), with);
+        self.share_until(None);
+        let RunsAtEdge { edge, failing, .. } = found?;
         match failing {
             _ if edge.fails != edge.beyond + 1 => Ok(None),
             Some(run) => Ok(Some(run)),
             None => self.failing(&with(edge.fails)),
+        }
+    }
+
+    /// Lets the runs that have this hold share a snapshot from just before it.
+    fn share_until(&mut self, hold: Option<&Hold>) {
+        // A step that begins before the snapshot must not reach the hold.
+        let start_of = |hold: &Hold| Time::from_nanos(hold.during_ns.start.saturating_sub(2 * MARGIN_NS));
+        if let Some(excerpt) = &mut self.excerpt {
+            excerpt.unlimited_until = hold.map(|it| (it.number, start_of(it)));
         }
     }
 
@@ -244,21 +263,19 @@ impl<S: Subject> Experiments<'_, S> {
         trail: Vec<Sighting>,
     ) -> anyhow::Result<Reduced<S::Evidence, S::Schedule>> {
         let mut reduced = Reduced { run, need: Need::Unknown, trail, shorter: None };
-        let mut passes = Duration::ZERO;
-        loop {
-            let fails = point_of(&reduced.run).length;
-            let length = if passes.is_zero() { SWITCH } else { between(passes, fails) };
-            if fails <= SWITCH || fails <= passes + passes / 6 || length <= passes || length >= fails {
-                break;
+        let whole = Edge::new(u64::try_from(point_of(&reduced.run).length.as_micros())?, 0);
+        let edge = bisect_by(whole, next_length_us, |length_us| {
+            let case = varied(&reduced.run, |point| point.length = Duration::from_micros(length_us));
+            let Some(Experiment { answer, run }) = self.run(&case)? else { return Ok(None) };
+            match answer {
+                Answer::SameFailure => reduced.run = run,
+                Answer::Passes => reduced.shorter = Some(run),
+                Answer::FailsOtherwise => reduced.shorter = None,
             }
-            match self.run(&varied(&reduced.run, |point| point.length = length))? {
-                Some(found) if found.fails() => reduced.run = found.run,
-                Some(found) => {
-                    passes = length;
-                    reduced.shorter = (found.answer == Answer::Passes).then_some(found.run);
-                }
-                None => return Ok(reduced),
-            }
+            anyhow::Ok(Some(answer))
+        })?;
+        if next_length_us(edge).is_some() {
+            return Ok(reduced);
         }
         let point = point_of(&reduced.run);
         let (controls, need) = if point.length > SWITCH {
@@ -317,11 +334,13 @@ fn elsewhere(trail: &[Sighting], visit: u32) -> Vec<u32> {
     visits.into_iter().flatten().map(|it| it.number).collect()
 }
 
-/// The geometric mean, with two significant digits.
-fn between(short: Duration, long: Duration) -> Duration {
-    let micros = u64::try_from((short.as_micros() * long.as_micros()).isqrt()).unwrap_or(u64::MAX);
-    let unit = 10_u64.pow(micros.max(10).ilog10() - 1);
-    Duration::from_micros(micros / unit * unit)
+/// The length of the next hold to try, unless the shortest that fails is known within a sixth. A mere switch
+/// comes first, and then the geometric mean with two significant digits.
+fn next_length_us(edge @ Edge { fails, beyond: passes, .. }: Edge) -> Option<u64> {
+    let mean = passes.saturating_mul(fails).isqrt();
+    let unit = 10_u64.pow(mean.max(10).ilog10() - 1);
+    let length = if passes == 0 { SWITCH_US } else { mean / unit * unit };
+    (fails > passes + passes / 6 && edge.surrounds(length)).then_some(length)
 }
 
 fn length_of(hold: &Hold) -> Duration {
@@ -335,7 +354,8 @@ fn overlaps(hold: &Hold, during: Option<&RangeInclusive<Time>>) -> bool {
 }
 
 /// The shortest hold that is tried. A sleeping thread of Go needs a part of it to take over a goroutine.
-pub(super) const SWITCH: Duration = Duration::from_millis(1);
+pub(super) const SWITCH: Duration = Duration::from_micros(SWITCH_US);
+const SWITCH_US: u64 = 1000;
 const MARGIN_NS: u64 = 1_000_000;
 const WINDOW_NS: u64 = 1_000_000_000;
 /// A window of a race may span a few lines.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use ovid_checkers::history::Validity;
 use ovid_engine::{Frame, Sighting, SourceLine};
 
 use super::experiments::{Experiments, RunsAtEdge};
@@ -38,21 +39,28 @@ impl<S: Subject> Session<'_, S> {
     ) -> anyhow::Result<Option<String>> {
         log::debug!("search: holds begin");
         let mut experiments = self.experiments(recording).within(RUNS_MAX);
-        let (during, is_alone) =
-            (recording.threads.test_span.clone(), !self.subject.choices().has_time_limit());
-        let Some(mut reduced) = experiments.reduce_holds(recording, during.as_ref(), is_alone)? else {
-            return Ok(None);
-        };
-        let rerun = self.repeat(&reduced.run.case)?;
-        if rerun.as_ref().is_none_or(|it| it.hash != reduced.run.hash) {
-            return Ok(None);
-        }
+        let (test, is_alone) =
+            (recording.threads.failed_test.as_ref(), !self.subject.choices().has_time_limit());
+        let Some(mut reduced) = experiments.reduce_holds(recording, test, is_alone)? else { return Ok(None) };
         let explained = experiments.explain(&mut reduced)?;
         let summary = summary(&reduced, explained.is_some());
-        let earlier = recording.explanation.take();
-        (*recording, *repeated) = (reduced.run, rerun);
-        recording.explanation =
-            explained.map(|(cause, passing)| experiments.conclude(cause, passing)).or(earlier);
+        let least = &reduced.run.case;
+        if (least.holds, least.hold_point) != (recording.case.holds, recording.case.hold_point) {
+            let hold = reduced.run.selected_hold().cloned();
+            let (mut run, rerun) = self.with_rerun(reduced.run)?;
+            let is_same = run.symptom == recording.symptom && run.selected_hold() == hold.as_ref();
+            if !is_same || rerun.as_ref().is_none_or(|it| it.hash != run.hash) {
+                return Ok(None);
+            }
+            run.explanation = recording.explanation.take();
+            (*recording, *repeated) = (run, rerun);
+        }
+        if let Some((cause, mut passing)) = explained {
+            if let Some(partial) = passing.take_if(|it| it.is_partial) {
+                passing = Some(self.run_once(&partial.case)?).filter(|it| it.validity == Validity::Valid);
+            }
+            recording.explanation = Some(experiments.conclude(cause, passing));
+        }
         log::debug!("search: holds end");
         Ok(Some(summary))
     }

@@ -83,9 +83,12 @@ impl<S: Subject> Session<'_, S> {
                 Some((from, to)) => format!("Shrunk from {from} to {to}."),
                 None => "It also fails if no thread is held.".to_owned(),
             };
-            let rerun = self.repeat(&shrunk.case)?;
+            let (shrunk, rerun) = self.with_rerun(shrunk)?;
             if self.blame_snapshot(&shrunk, rerun.as_ref())? {
                 return self.shrink_choices(recording, repeated);
+            } else if shrunk.symptom != recording.symptom {
+                // A test that has seemed to hang was only slow.
+                return Ok(None);
             }
             *repeated = rerun;
             *recording = shrunk;

@@ -3,6 +3,7 @@
 
 use ovid_checkers::history::Validity;
 use ovid_search::Scope;
+use ovid_suites::{HangLimits, Outcome};
 
 use crate::args::SystemArgs;
 use crate::explanation::constant_failures::ConstantFailures;
@@ -25,6 +26,7 @@ pub(crate) fn judge(
     if args.for_grader || !shown.0.is_complete || session.is_stopped() {
         return Ok(Default::default());
     }
+    limit_hangs(session, summaries);
     let steady = find_steady(args, session, &mut shown.0, summaries)?;
     let ranking = rank(args, session, summaries, &steady)?;
     for summary in summaries.iter_mut().filter(|it| it.is_excused(&ranking)) {
@@ -54,6 +56,19 @@ pub(crate) fn is_last_excused(
 ) -> anyhow::Result<bool> {
     let ranking = rank(args, session, summaries, &ConstantFailures::default())?;
     Ok(summaries.last().is_some_and(|last| last.is_excused(&ranking)))
+}
+
+/// Call this once, when the seeds are over.
+fn limit_hangs(session: &Session<'_>, summaries: &[Summary]) {
+    let durations: Vec<_> = summaries.iter().map(|it| &it.evidence.durations).collect();
+    let has_passed = |test: &str| {
+        let mut results = summaries.iter().flat_map(|it| it.tests.shared());
+        results.any(|it| it.name == test && it.outcome == Outcome::Passed)
+    };
+    // Faults can make a test wait for as long as they last.
+    if machines::scope(session.subject) == Scope::Suite {
+        session.subject.hang_limits.get_or_init(|| HangLimits::of(&durations, has_passed));
+    }
 }
 
 /// A single seed is a replay, which shows its run as it is.

@@ -357,7 +357,7 @@ impl<'a> Tester<'a> {
         let expiry = self.await_end(host, part, began).await?;
         let overdue = expiry.map(|expiry| self.describe_expiry(expiry));
         let mut stacks = Vec::new();
-        if self.cluster().is_running(host) {
+        if self.cluster().is_running(host) && !self.log().is_partial {
             let fails_run = match part {
                 Some(_) => self.log().running_part.is_some(),
                 None => turn != Turn::Check || timeout >= self.system.progress_timeout,

@@ -16,8 +16,8 @@ use ovid_checkers::sanitizers::Reports;
 use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
 use ovid_cluster::properties::{self, Properties};
 use ovid_cluster::{Crashes, Observations, Signs};
-use ovid_search::Report;
-use ovid_suites::{Progress, TestResult};
+use ovid_search::{FailedTest, Report};
+use ovid_suites::{Durations, Progress, TestResult};
 use serde::{Deserialize, Serialize};
 
 use crate::file::{Role, System};
@@ -28,6 +28,7 @@ use crate::schedule::watchers::trail::Trail;
 
 /// What the test's commands have done so far.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct TestLog {
     /// The numbers and times of their requests.
     pub(crate) requests: Vec<(u64, Time)>,
@@ -38,6 +39,11 @@ pub(crate) struct TestLog {
     pub(crate) has_suite_trouble: bool,
     /// The host, the place and the start of the part of the suite that runs, if it counts.
     pub(crate) running_part: Option<(u32, usize, Time)>,
+    pub(crate) durations: Durations,
+    /// Whether the run is to be saved at a later time.
+    pub(crate) awaits_snapshot: bool,
+    /// See [`Recording::is_partial`](ovid_search::Recording::is_partial).
+    pub(crate) is_partial: bool,
     /// Whether the suite has begun its phase before the faults.
     pub(crate) has_run_suite: bool,
     /// See the fields of [`Evidence`] with these names.
@@ -78,6 +84,8 @@ pub(crate) struct Evidence {
     /// The results of the suite.
     #[serde(default)]
     pub(crate) tests: Vec<TestResult>,
+    #[serde(skip)]
+    pub(crate) durations: Durations,
     /// Whether the suite may have more tests than it has reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_lack_tests: bool,
@@ -338,6 +346,7 @@ impl Evidence {
         self.suspects_addresses &= !log.suite.has_results();
         self.notes.extend(log.suite.notes.iter().cloned());
         self.may_lack_tests = log.suite.may_lack_tests;
+        self.durations = std::mem::take(&mut log.durations);
         self.has_suite_trouble = log.has_suite_trouble;
         (self.is_shuffled, self.has_run_others) = (log.suite.is_shuffled, log.suite.has_run_others);
         self.not_run = NonZeroUsize::new(log.suite.not_run);
@@ -396,6 +405,11 @@ impl Evidence {
         report.validity = Validity::Unknown;
         report.findings.push(Finding { what, operations: Vec::new() });
     }
+}
+
+/// What the experiments on holds need to know of a failed test.
+pub(crate) fn for_experiments(test: &TestResult) -> Option<FailedTest> {
+    Some(FailedTest { name: test.has_run_once().then(|| test.name.clone()), during: test.span()? })
 }
 
 /// The bytes that some hosts have sent to servers, and received from them.

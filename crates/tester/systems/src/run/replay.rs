@@ -17,7 +17,8 @@ use crate::schedule::{Case, GAP_FAULT, exact};
 /// The whole command.
 pub(crate) fn of(args: &SystemArgs, system: &System, recording: &Recording) -> String {
     let mut words = vec![command(args, system, &recording.case)];
-    words.extend(recording.is_complete.then(|| format!("--hash {}", hash_of(system, recording))));
+    let is_whole = recording.is_complete && !recording.is_partial;
+    words.extend(is_whole.then(|| format!("--hash {}", hash_of(system, recording))));
     words.extend(args.command_line().map(|line| format!("-- {line}")));
     words.join(" ")
 }

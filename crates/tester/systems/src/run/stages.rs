@@ -11,16 +11,15 @@ use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 use ovid_cluster::hosts::CLIENTS;
 use ovid_cluster::{Executor, News, Observations};
-use ovid_engine::{Debugging, Notice};
+use ovid_engine::{Debugging, Engine, Notice};
 use ovid_maelstrom::run::{Output, Phase, Run};
-use ovid_search::{Entry, LONGEST_HOLD, Symptom, Tape, Threads};
-use ovid_suites::TestResult;
+use ovid_search::{Entry, Excerpt, LONGEST_HOLD, Scope, Symptom, Tape, Threads};
 
 use super::commands::{COMMANDS, Drivers};
-use super::{Control, Recording, Tester, Trial, reuse, verdict, workload};
+use super::{Control, Recording, Tester, Trial, excerpts, reuse, verdict, workload};
 use crate::file::System;
-use crate::run::evidence::{Evidence, Traffic};
-use crate::run::starts;
+use crate::run::evidence::{self, Evidence, Traffic};
+use crate::run::{machines, starts};
 use crate::schedule::{self, Case, GAP_FAULT};
 
 struct Stages<'a> {
@@ -34,8 +33,9 @@ struct Stages<'a> {
     stage: Stage,
     /// Whether it only looks for a failure, and is not shown if it has none.
     is_one_of_many: bool,
-    /// All its faults, until the load begins.
+    /// All its faults, and the part of it that is needed, until the load begins.
     entries: Vec<schedule::Entry>,
+    excerpt: Option<Excerpt>,
     drivers: Rc<Drivers>,
     now: Time,
     /// The start of the load.
@@ -94,13 +94,14 @@ pub(super) fn record(
     }
     let mut evidence = stages.evidence(&mut seen);
     stages.note_gaps(&mut evidence, &seen, whole_work);
-    threads.test_span = evidence.failed_tests().next().and_then(TestResult::span);
+    threads.failed_test = evidence.failed_tests().next().and_then(evidence::for_experiments);
     let Stages { executor, tester, tape, notes, workload, began, symptom, now, .. } = stages;
     let report = verdict::judge(system, tester.seed, workload.as_ref(), &tape, &evidence);
     let mut recording =
         Recording::new(trial.case.clone(), tape, notes, evidence, trial.folder.to_owned(), &report);
+    recording.is_partial = tester.log().is_partial;
     // Of many seeds, only one that fails is shown.
-    if !trial.has_successors || recording.validity != Validity::Valid {
+    if !trial.has_successors || recording.validity != Validity::Valid && !recording.is_partial {
         executor.context.cluster().export_files().context("cannot save the hosts' files")?;
     }
     let symptom = symptom.filter(|_| recording.symptom != Some(Symptom::Sanitizer));
@@ -140,6 +141,7 @@ impl<'a> Stages<'a> {
             stage: Stage::StartingServers,
             is_one_of_many: trial.has_successors,
             entries,
+            excerpt: trial.excerpt.filter(|_| machines::scope(system) == Scope::Suite).cloned(),
             drivers: Rc::default(),
             now: Time::ZERO,
             began: None,
@@ -195,6 +197,7 @@ impl<'a> Stages<'a> {
             _ if self.is_cut_short() => return Ok(()),
             (Stage::StartingClients, None | Some(Phase::Loading { .. })) => {
                 self.count_traffic();
+                self.watch_goroutines();
                 self.hold_threads(self.system.longest_hold());
                 let entries = std::mem::take(&mut self.entries);
                 tester.spawn(tester.clone().inject_all(self.case.clone(), entries, self.is_one_of_many));
@@ -338,8 +341,16 @@ impl<'a> Stages<'a> {
         self.take_news()
     }
 
+    /// Goroutines that a test leaves behind only get a note, so one seed in ten is enough.
+    fn watch_goroutines(&self) {
+        let are_seeds_over = self.system.hang_limits.get().is_some();
+        if !are_seeds_over && (!self.is_one_of_many || self.case.seed % 10 == 1) {
+            self.tester.cluster().engine.call((), Engine::watch_goroutines);
+        }
+    }
+
     /// Without servers, the test's own programs are what is tested.
-    fn hold_threads(&self, longest: Duration) {
+    fn hold_threads(&mut self, longest: Duration) {
         let end = if self.system.has_servers() { CLIENTS } else { u32::MAX };
         let mut preemption = self.case.preemption(longest);
         if let Some(preemption) = preemption.as_mut().filter(|_| self.system.is_plain_suite()) {
@@ -350,6 +361,12 @@ impl<'a> Stages<'a> {
             preemption.focus = attempt.focus;
             preemption.strategy = attempt.strategy;
         }
+        if let Some(excerpt) = self.excerpt.take() {
+            let common = preemption.and_then(|own| excerpts::common_start(&excerpt, own));
+            let own = common.map(|(at, _)| at).zip(preemption);
+            self.tester.spawn(self.tester.clone().run_excerpt(own, excerpt.test));
+            preemption = common.map(|(_, common)| common).or(preemption);
+        }
         // Collisions take holds from other races, so only some seeds have them.
         let collides = self.case.seed.is_multiple_of(4);
         self.tester.cluster().engine.call((preemption, collides), move |engine| {
@@ -359,7 +376,8 @@ impl<'a> Stages<'a> {
     }
 
     fn inspect_threads(&self) -> anyhow::Result<Threads> {
-        let has_failed = self.trouble().is_some();
+        // A partial run is never shown.
+        let has_failed = self.trouble().is_some() && !self.tester.log().is_partial;
         let engine = self.tester.cluster().engine.clone();
         engine.leave()?;
         let layout = self.system.layout.clone();

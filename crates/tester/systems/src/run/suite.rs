@@ -50,6 +50,10 @@ impl Tester<'_> {
                 }
             };
             self.log().running_part = None;
+            self.note_durations(host, began, &reading);
+            if let Some(limits) = self.hang_limits.filter(|_| self.log().is_partial) {
+                limits.complete(&mut reading);
+            }
             let goroutines = self.cluster().engine.call((), Engine::take_blocked_goroutines);
             self.log().suite.notes.extend(goroutines);
             if counts {
@@ -101,8 +105,14 @@ impl Tester<'_> {
         Ok(())
     }
 
+    fn note_durations(&self, host: u32, began: Time, reading: &Reading) {
+        let (part, cluster) = (began..=self.now(), self.cluster());
+        let stretches = reading.stretches(&part, |mark| time_of_mark(&cluster, host, mark));
+        self.log().durations.add(reading, stretches);
+    }
+
     /// Finds out what may have made the tests of a part fail, which has just ended.
-    fn date_failures(&self, host: u32, began: Time, reading: &mut Reading) {
+    pub(super) fn date_failures(&self, host: u32, began: Time, reading: &mut Reading) {
         if !reading.has_failure() {
             return;
         }

@@ -50,20 +50,30 @@ impl Tester<'_> {
             return Ok(None);
         };
         let mut watchdog = Watchdog::new(self.timeouts(), began, self.now());
+        let mut time_left = self.hang_limits.and_then(|it| it.time_left(std::iter::empty()));
         loop {
-            self.wait(watchdog.due(), |cluster| is_over(cluster)).await;
+            let due = time_left.map_or(FOREVER, |it| self.now() + it).min(watchdog.due());
+            self.wait(due, |cluster| is_over(cluster)).await;
             let cluster = self.cluster();
             if is_over(&cluster) {
                 return Ok(None);
             }
             // The journal would keep a copy of the results for each check.
-            cluster.engine.leave()?;
+            if !self.log().awaits_snapshot {
+                cluster.engine.leave()?;
+            }
             let reading = part.read_so_far(suite, &HostOutputs { cluster: &cluster, host })?;
-            let time_of = |mark| time_of_mark(&cluster, host, mark);
-            if let Some(expiry) =
-                watchdog.check(cluster.engine.now(), &reading, &cluster.tails(host), time_of)
+            let (now, time_of) = (cluster.engine.now(), |mark| time_of_mark(&cluster, host, mark));
+            if now >= watchdog.due()
+                && let Some(expiry) = watchdog.check(now, &reading, &cluster.tails(host), time_of)
             {
                 return Ok(Some(expiry));
+            }
+            time_left =
+                self.hang_limits.and_then(|it| it.time_left(reading.stretches(&(began..=now), time_of)));
+            if time_left.is_some_and(|it| it.is_zero()) {
+                self.log().is_partial = true;
+                return Ok(Some(Expiry::Test));
             }
         }
     }

@@ -6,7 +6,7 @@
 //! by its line in the [`source`], and by its [`sequel`]. [`saving`] writes it in a [`format`](mod@format) for
 //! people, into a [`folder`] of the user's. Later commands [`search`] around it: each [`attempt`] has
 //! [`rounds`] of the faults after similar steps, and a [`sweep`] tries the gaps around those steps. The
-//! result is a [`check`].
+//! result is a [`check`]. The failure's [`rate`] says how many runs must pass.
 //!
 //! **Invariants.**
 //! - An attempt depends only on the files and on its number, so one command repeats it.
@@ -19,6 +19,7 @@ mod check;
 mod failure;
 mod folder;
 mod format;
+mod rate;
 mod rounds;
 mod saving;
 mod search;
@@ -36,6 +37,7 @@ use ovid_shell::quoted;
 pub(crate) use self::check::Check;
 pub(crate) use self::failure::Failure;
 pub(crate) use self::folder::FOLDER;
+pub(crate) use self::rate::Rate;
 pub(crate) use self::saving::shrink_and_save;
 pub(crate) use self::search::search_around;
 use crate::args::SystemArgs;

@@ -14,6 +14,12 @@ impl Stepper {
         self.input(move |stepper| stepper.kernel.observers.holds.configure(preemption));
     }
 
+    /// Like [`Self::set_preemption`] for settings that differ only in their last holds. The run continues as
+    /// if it had always had them, unless they would have mattered earlier.
+    pub fn amend_preemption(&mut self, preemption: Option<Preemption>) {
+        self.input(move |stepper| stepper.kernel.observers.holds.amend(preemption));
+    }
+
     /// Makes holds more frequent for a moment. Otherwise most of them would go to a server's heartbeats.
     pub fn expect_requests(&mut self) {
         self.input(|stepper| stepper.kernel.observers.holds.expect_requests());

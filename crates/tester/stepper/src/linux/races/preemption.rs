@@ -204,6 +204,10 @@ impl Holds {
         }
     }
 
+    pub(crate) fn amend(&mut self, settings: Option<Preemption>) {
+        self.settings = settings;
+    }
+
     pub(crate) fn reseed(&mut self, seed: u64) {
         self.random = Random::new(seed);
         self.priorities = Priorities::new(!seed);

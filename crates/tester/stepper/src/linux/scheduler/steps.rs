@@ -6,7 +6,7 @@ use crate::host::affinity;
 use crate::linux::Stepper;
 use crate::linux::kernel::arch;
 use crate::shared::NEVER;
-use crate::{Error, Resource, Step, sys};
+use crate::{Error, Resource, STEP_NS_MAX, Step, sys};
 
 impl Stepper {
     /// Advances the program's clock to `now_ns`, unless it is already later, and runs the program until all
@@ -155,7 +155,5 @@ impl Stepper {
         is_ready && self.kernel.copy_bridges()
     }
 }
-
-const STEP_NS_MAX: u64 = 1_000_000;
 
 const TIMER_SLACK_NS: u64 = 50_000;

@@ -75,4 +75,5 @@ fn continue_from(
     Ok(Some(Answer::SameFailure))
 }
 
+/// A failure that half of all schedules have is taken for a certain one once in eight times.
 const SCHEDULES: usize = 3;

@@ -222,16 +222,15 @@ impl<'a> Reduction<'a> {
         if let Some((source, passing)) = self.cure(plain)? {
             return self.of_accident(source, plain, passing);
         }
-        let (demand, what) = if self.needs_instant_work(plain)? {
-            (Demand::Excess, INSTANT)
+        let (demand, what, reseeded) = if self.needs_instant_work(plain)? {
+            (Demand::Excess, INSTANT, None)
         } else if self.results.passed.is_empty() {
-            (Demand::Nothing, "nothing unusual")
+            (Demand::Nothing, "nothing unusual", None)
         } else if self.passes_only_if_slow() {
-            (Demand::Nothing, "a fast machine, or computations that take no time")
+            (Demand::Nothing, "a fast machine, or computations that take no time", None)
         } else {
-            (Demand::Nothing, CHANCE)
+            (Demand::Nothing, CHANCE, self.passing_reseed(plain)?)
         };
-        let reseeded = if what == CHANCE { self.passing_reseed(plain)? } else { None };
         let (passing, sentence) = reseeded.unzip();
         let mut need = self.conclude(demand, what, plain, passing)?;
         need.evidence.push("It also fails on the plain machine, and if no thread is held.".to_owned());

@@ -9,6 +9,7 @@ use ovid_suites::{Outcome, TestResult};
 use super::oracle::{FailedTest, Observation, Oracle};
 use crate::args::SystemArgs;
 use crate::file::System;
+use crate::run::evidence::for_experiments;
 use crate::run::replay;
 use crate::run::{Recording, Session};
 use crate::schedule::{Case, Schedule};
@@ -83,9 +84,9 @@ impl Oracle for SuiteRuns<'_> {
     fn least_holds(&mut self, case: &Case, test: &str) -> anyhow::Result<Option<LeastHolds<Schedule>>> {
         let Some(left) = self.searches_left.checked_sub(1) else { return Ok(None) };
         self.searches_left = left;
-        let span =
-            |run: &Recording| run.evidence.failed_tests().find(|it| it.name == test).map(TestResult::span);
-        self.session.least_holds(case, |run| span(run).is_some(), |run| span(run).flatten(), SEARCH_RUNS_MAX)
+        let find =
+            |run: &Recording| run.evidence.failed_tests().find(|it| it.name == test).map(for_experiments);
+        self.session.least_holds(case, |run| find(run).is_some(), |run| find(run).flatten(), SEARCH_RUNS_MAX)
     }
 
     fn earlier(&self, case: &Case) -> Option<Rc<Observation>> {

@@ -7,7 +7,7 @@ use ovid_checkers::history::Validity;
 use ovid_search::Cause;
 
 use super::search::{may_lack_data, refine};
-use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode, sequel};
+use super::{Check, FOLDER, Failure, Mode, Rate, folder, format, is_search, mode, sequel};
 use crate::args::SystemArgs;
 use crate::explanation::causes::{self, Narrowed};
 use crate::run::{Recording, Session};
@@ -17,6 +17,7 @@ pub(crate) fn shrink_and_save(
     args: &SystemArgs,
     session: &Session<'_>,
     (recording, repeated): (&mut Recording, &mut Option<Recording>),
+    rate: Rate,
     checks: &[Check],
 ) -> anyhow::Result<Vec<String>> {
     if mode(args) != Mode::On || !is_search(args) && session.settings.shrink_limit.is_zero() {
@@ -48,7 +49,7 @@ pub(crate) fn shrink_and_save(
     // The file keeps the wider faults, which are more likely to outlast an edit.
     causes::conclude(session, (recording, repeated), narrowed);
     let cause = recording.explanation.as_ref().map(|it| &it.cause);
-    let line = save(args, session, (original, shrunk), cause, checks);
+    let line = save(args, session, (original, shrunk), cause, rate, checks);
     lines.push(line.unwrap_or_else(|error| format!("The failure is NOT SAVED: {error:#}.")));
     Ok(lines)
 }
@@ -70,6 +71,7 @@ fn save(
     session: &Session<'_>,
     (original, shrunk): (Failure, Option<Failure>),
     cause: Option<&Cause>,
+    rate: Rate,
     checks: &[Check],
 ) -> anyhow::Result<String> {
     let known = |path: &Path| format!("This failure is already saved as {}.", path.display());
@@ -77,8 +79,7 @@ fn save(
     if path.exists() {
         return Ok(known(&path));
     }
-    let seeds_taken = original.case.seed.wrapping_sub(args.seed.unwrap_or(1)).saturating_add(1);
-    let refine = |failure| refine(session, failure, seeds_taken.min(args.seed_count().into()));
+    let refine = |failure| refine(session, failure, rate);
     let mut failure = match shrunk.map(refine).transpose()? {
         Some(shrunk) if shrunk.seeds == 0 => shrunk,
         // Under the whole load, the failure may need the faults that shrinking has dropped.

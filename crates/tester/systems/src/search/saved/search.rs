@@ -10,6 +10,7 @@ use ovid_suites::Outcome;
 
 use super::attempt::{self, is_near_replay};
 use super::failure::{ATTEMPTS, Failure, numbered, symptom_of};
+use super::rate::Rate;
 use super::sweep::{self, Swept};
 use crate::args::saved::ATTEMPTS_MAX;
 use crate::run::{Recording, Session};
@@ -92,12 +93,8 @@ fn sample_seeds(session: &Session<'_>, failure: &Failure) -> anyhow::Result<(usi
 /// Drops the triggers that the failure does not need, and fits its attempts to how often they fail.
 ///
 /// Shrinking cannot drop a fault that has only shifted the timing, but a trigger finds its moment without it.
-/// `seeds_taken` is the number of seeds in which the search has found it.
-pub(super) fn refine(
-    session: &Session<'_>,
-    mut failure: Failure,
-    seeds_taken: u64,
-) -> anyhow::Result<Failure> {
+/// `rate` is that of the search's seeds.
+pub(super) fn refine(session: &Session<'_>, mut failure: Failure, rate: Rate) -> anyhow::Result<Failure> {
     let numbers: Vec<_> = (1..).filter(|&it| !is_near_replay(&failure, it)).take(SAMPLES_MAX).collect();
     let mut budget = Budget::new(session.settings.shrink_limit);
     for smaller in reductions(&failure) {
@@ -108,7 +105,13 @@ pub(super) fn refine(
         }
     }
     let budget = &mut session.budget_for_explaining();
-    let (mut failures, mut runs) = sample(session, &failure, &numbers, FAILURES_SAMPLED, budget)?;
+    let (mut failures, mut runs) = sample(session, &failure, &numbers, 1, budget)?;
+    // A second failure lowers the number of attempts, unless the first try has already reached the least.
+    if failures == 1 && (runs > 1 || !failure.has_triggers()) {
+        let (more_failures, more_runs) =
+            sample(session, &failure, &numbers[usize::try_from(runs)?..], 1, budget)?;
+        (failures, runs) = (failures + more_failures, runs + more_runs);
+    }
     // A later pass means something only if an attempt fails now, so these have no budget.
     if failures == 0 && runs < SAMPLES_MIN as u64 && !session.is_stopped() {
         let found = run(
@@ -121,11 +124,12 @@ pub(super) fn refine(
         failures = u64::from(found.failed.is_some());
         runs += found.finished_runs();
     }
-    let is_certain = !failure.has_triggers() && runs == failures && runs == FAILURES_SAMPLED;
-    let least = if is_certain { MARGIN } else { ATTEMPTS };
-    failure.attempts = (MARGIN * runs / failures.max(1)).clamp(least, 5 * ATTEMPTS);
+    let is_certain = !failure.has_triggers() && runs == failures && failures > 1;
+    let least = if is_certain { CERTAIN_ATTEMPTS } else { ATTEMPTS };
+    failure.attempts =
+        Rate { failures: failures.max(1), runs: runs.max(1) }.runs_to_confirm(5 * ATTEMPTS).max(least);
     if failures == 0 && !is_swept_again(session, &failure)? {
-        failure.seeds = (SEEDS_MARGIN * seeds_taken).min(ATTEMPTS_MAX);
+        failure.seeds = rate.runs_to_confirm(ATTEMPTS_MAX);
     }
     Ok(failure)
 }
@@ -236,14 +240,10 @@ fn judge(session: &Session<'_>, failure: &Failure, run: &Recording) -> Verdict {
 
 const CHECKING: &str = "running a saved failure";
 const SAVING: &str = "saving the failure";
-/// A file asks for so many times the attempts that one failure has taken.
-const MARGIN: u64 = 8;
+/// Each style twice.
+const CERTAIN_ATTEMPTS: u64 = 8;
 /// The saved seed, and one attempt of each style.
 const FIRST_RUNS: usize = 5;
-/// Whatever a bug's rate, the next failure takes more than k times as many seeds as the first with a chance
-/// of 1 / (k + 1).
-const SEEDS_MARGIN: u64 = 20;
-const FAILURES_SAMPLED: u64 = 4;
 const SAMPLES_MIN: usize = 6;
 const SAMPLES_MAX: usize = 24;
 const SUSPECTS_MAX: usize = 3;

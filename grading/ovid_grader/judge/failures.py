@@ -88,7 +88,7 @@ class Failures:
         """Shrinks and saves the test. `lab` is the master's `--lab`."""
         shrunk, lines_run = None, list[int]()
         if failed.violation is not None and self._is_first(failed.violation):
-            shrunk = self._shrink(lab, case, failed.violation, rerun, lines_run)
+            shrunk = self._shrink(lab, case, failed, rerun, lines_run)
         if shrunk is not None:
             shrunk[1].findings.insert(0, Finding(SHRUNK, _listing(case, shrunk[0])))
             case, failed = shrunk
@@ -115,21 +115,27 @@ class Failures:
         return is_first and self.shrink_seconds > 0
 
     def _shrink(
-        self, lab: str, whole: Case, violation: Violation, rerun: Rerun, lines_run: list[int]
+        self, lab: str, whole: Case, failed: Attempt, rerun: Rerun, lines_run: list[int]
     ) -> tuple[Case, Attempt] | None:
         """`lines_run` gets the length of each script that is tried."""
+        violation = failed.violation
+        assert violation is not None
+
+        def violation_in(attempt: Attempt) -> Violation | None:
+            """A run that was cut short would make a slow test."""
+            return attempt.violation if attempt.cause is None and attempt.repeats(failed) else None
 
         def case_of(lines: list[str], seed: int | None) -> Case:
             return replace(whole, script="\n".join(lines) + "\n", expected=lab_model.PROMISES_ONLY, seed=seed)
 
         def fails_at(lines: list[str], seed: int | None) -> int | None:
             lines_run.append(len(lines))
-            found = _same_failure(rerun(case_of(lines, seed), False, False), violation)
+            found = violation_in(rerun(case_of(lines, seed), False, False))
             return last_line(found, lines) if found else None
 
         def failing_run(lines: list[str]) -> holds.Events | None:
             attempt = rerun(case_of(lines, seed), False, False)
-            return attempt.virtual.events if attempt.virtual and _same_failure(attempt, violation) else None
+            return attempt.virtual.events if attempt.virtual and violation_in(attempt) else None
 
         all_lines, seed = whole.script.splitlines(), whole.seed
         lines = all_lines[: last_line(violation, all_lines)]
@@ -153,20 +159,10 @@ class Failures:
             return None
         # The result may be a prefix that has never run by itself, or may have failed by chance.
         confirmed = rerun(case_of(lines, seed), violation.is_timing, True)
-        if _same_failure(confirmed, violation):
+        if violation_in(confirmed):
             return case_of(lines, seed), confirmed
         confirmed.drop_traces()
         return None
-
-
-def _same_failure(attempt: Attempt, original: Violation) -> Violation | None:
-    """One bug can show as a fork of the log in one run and as a lost entry in the next, so any unsafe answer counts."""
-    found = (
-        attempt.violation if attempt.cause is None and attempt.did_run and not attempt.interrupted else None
-    )
-    if found is None or found.is_timing != original.is_timing:
-        return None
-    return found if found.promise == original.promise or attempt.is_unsafe else None
 
 
 def _listing(whole: Case, shrunk: Case) -> str:

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field, replace
 from ovid_grader.judge import failures, holds
 from ovid_grader.judge.cause import Cause, Place
 from ovid_grader.judge.experiments import Experiments, Needs, Outcome, quoted
-from ovid_grader.judge.findings import WRONG_OUTPUT, Blame
 from ovid_grader.judge.line_logs import PARTS, LineLog, Period, Trace
 from ovid_grader.judge.marks import Record
 from ovid_grader.judge.shrink import Shrinker
@@ -60,7 +59,7 @@ class Inquiry:
             self._outcome,
             runs_max=min(max(RUNS_MIN, shrinking_runs), RUNS_MAX),
             is_shrunk=shrinking_runs > 0,
-            needs_commands=_symptom(self.failed) is None,
+            needs_commands=self.failed.symptom is None,
         ).needs()
         since = self._moment(needs)
         periods = self._periods(needs, since)
@@ -69,7 +68,7 @@ class Inquiry:
         # This is also the control: without any change, the experiments' script must fail.
         control = self.run_with_line_log(self._case(self._lines, self.failed), [*renewals, since or 0.0])
         needs.cause.runs += 1
-        if control.virtual is None or control.correct or _symptom(control) != _symptom(self.failed):
+        if control.virtual is None or control.correct or control.symptom != self.failed.symptom:
             return None
         if self._hash(control) == self._hash(self.failed):
             self._add_places(
@@ -104,9 +103,7 @@ class Inquiry:
         if attempt.correct:
             self._passes[tuple(lines)] = attempt
             return Outcome.PASSES
-        # The expected output may depend on the fault, so the same wrong output need not be wrong any more.
-        symptom = _symptom(attempt)
-        return Outcome.SAME if symptom and symptom == _symptom(self.failed) else Outcome.OTHER
+        return Outcome.SAME if attempt.cause is None and attempt.repeats(self.failed) else Outcome.OTHER
 
     def _add_places(
         self, needs: Needs, since: float | None, periods: list[Period], line_log: LineLog
@@ -175,12 +172,4 @@ class Inquiry:
 def expected_of_variations(failed: Attempt) -> str:
     """The lab's promises judge any script. The expected output is used only if nothing else shows the failure."""
     assert failed.case is not None
-    return lab_model.PROMISES_ONLY if _symptom(failed) else failed.case.expected
-
-
-def _symptom(attempt: Attempt) -> tuple[str, str | None] | None:
-    """The broken promise, or else the master's first problem."""
-    blamed = [
-        each for each in attempt.findings if each.blame is Blame.SUBMISSION and each.kind != WRONG_OUTPUT
-    ]
-    return (blamed[0].kind, blamed[0].promise) if blamed and attempt.cause is None else None
+    return lab_model.PROMISES_ONLY if failed.symptom and failed.cause is None else failed.case.expected

@@ -209,8 +209,7 @@ def _confirm(run: Run, trial: Case, first: Attempt) -> tuple[Case, Attempt] | No
     for case in (replace(trial, script=first.virtual.expand("".join(lines))), trial):
         again = run(case, True)
         is_whole = again.virtual is not None and not again.virtual.abandoned
-        is_same = again.is_unsafe or (not first.is_unsafe and is_whole and _has_failed(again))
-        if is_same and again.did_run and not again.interrupted:
+        if again.repeats(first) and (is_whole or again.is_unsafe):
             return case, again
         again.drop_traces()
     # The run did happen, and a luckier one cannot excuse an unsafe answer.

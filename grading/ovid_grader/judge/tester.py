@@ -144,6 +144,27 @@ class Attempt:
         return not any(finding.prevents_verdict for finding in self.findings)
 
     @property
+    def symptom(self) -> tuple[str, bool] | None:
+        """The broken promise and whether it is one of timing, or else the kind of the first problem.
+
+        A wrong output is no symptom, since the same output can be right under other faults.
+        """
+        if self.violation is not None:
+            return self.violation.promise, self.violation.is_timing
+        blamed = (each.kind for each in self.findings if each.blame is Blame.SUBMISSION)
+        return next(((kind, False) for kind in blamed if kind != WRONG_OUTPUT), None)
+
+    def repeats(self, original: Attempt) -> bool:
+        """Whether it has the same failure.
+
+        One bug can show as a fork of the log in one run and as a lost entry in the next, so all unsafe answers are
+        the same.
+        """
+        if not self.did_run or self.interrupted or self.symptom is None:
+            return False
+        return self.is_unsafe if original.is_unsafe else self.symptom == original.symptom
+
+    @property
     def line(self) -> int | None:
         """The script line at which the run went wrong. The checkers have priority over the master's problems."""
         placed = [(finding.line, finding.kind) for finding in self.findings if finding.line is not None]

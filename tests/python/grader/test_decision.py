@@ -8,9 +8,10 @@ import packages  # noqa: F401
 from ovid_grader.judge import decision
 from ovid_grader.judge.checks import CORRECT, NOT_RUN, WRONG, Check, Checks
 from ovid_grader.judge.decision import Outcome, Runs, Step
-from ovid_grader.judge.findings import Finding
+from ovid_grader.judge.findings import WRONG_OUTPUT, Blame, Finding
 from ovid_grader.judge.replay import Replay
 from ovid_grader.judge.tester import Attempt
+from ovid_grader.lab.history import Violation
 
 PASSED, FAILED, UNDECIDED, UNFINISHED = Outcome
 BOTH = [Check.SCRIPT, Check.SEARCH]
@@ -49,6 +50,31 @@ class Tables(unittest.TestCase):
         for runs, checks, unsearched, *expected in cases:
             with self.subTest(runs=runs, checks=checks, unsearched=unsearched):
                 self.assertEqual(list(decision.decide(runs, checks, unsearched)), expected)
+
+    def test_which_failures_are_the_same(self):
+        def broken(promise, is_timing=False, **more):
+            return run(violation=Violation(promise, "", is_timing=is_timing), **more)
+
+        def blamed(kind):
+            return Attempt(False, 1.0, [Finding(kind, "", Blame.SUBMISSION)])
+
+        fork, late = broken("No fork", is_unsafe=True), broken("Elects", is_timing=True)
+        for number, (original, other, is_same) in enumerate(
+            [
+                (fork, broken("Nothing is lost", is_unsafe=True), True),
+                (fork, broken("No fork", is_unsafe=True, interrupted=True), False),
+                (fork, broken("No fork", is_timing=True), False),
+                (late, late, True),
+                (late, broken("Commits", is_timing=True), False),
+                (late, fork, False),
+                (late, run(correct=True), False),
+                (blamed("died"), blamed("died"), True),
+                (blamed("died"), blamed("flood"), False),
+                (blamed(WRONG_OUTPUT), blamed(WRONG_OUTPUT), False),
+            ]
+        ):
+            with self.subTest(number):
+                self.assertEqual(other.repeats(original), is_same)
 
     def test_which_run_counts(self):
         first, second, repeat, real_time, give_up = Step

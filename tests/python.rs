@@ -59,6 +59,7 @@ files! {
     test_model_paxos
     test_model_raft
     test_reports
+    test_reuse
     test_script_flags
     test_text
     test_tracing

@@ -60,9 +60,10 @@ def find(lab: SystemLab, options: argparse.Namespace, progress: Progress) -> Lis
     if options.listing:
         return Listing.from_text(Path(options.listing).read_text(encoding="utf-8"))
     own_program.offer()
-    sandboxes = Sandboxes()
+    sandboxes = Sandboxes("listing the tests")
     with contextlib.ExitStack() as stack:
         stack.callback(progress.end)
+        stack.callback(sandboxes.close)
         stack.callback(sandboxes.stop)
         isolation = command_line.isolation_of(options, False, sandboxes)
         stack.callback(isolation.release)

@@ -35,7 +35,7 @@ from ovid_grader.judge.waiting import ENDING_SIGNALS
 from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.report import reports, stages
 from ovid_grader.sandbox import container, isolation
-from ovid_grader.sandbox.sandbox import Sandboxes
+from ovid_grader.sandbox.sandbox import Sandboxes, add_costs
 from ovid_master import CHECKOUT
 from ovid_master.run.trials import PTRACE
 from ovid_master.system import console, groups
@@ -61,6 +61,7 @@ class SingleRun:
         self.costs = Costs() if self.options.costs else None
         self.explains_early = True  # whether a report may say what was expected while tests still run
         self.sandboxes = Sandboxes()
+        self.spares = ""  # see `Submission`
         problem = self.options.autolab_problem or self.lab.name()
         self.summary = reports.Summary([], 0.0, call.started_at, problem=problem)
 
@@ -132,7 +133,8 @@ class SingleRun:
         if last:
             print(last, end="", flush=True)
         if self.costs:
-            self.costs.add_time("grader", time.process_time())
+            self.sandboxes.close()
+            add_costs(self.costs)
             print(self.costs, file=sys.stderr)
         if failed is not None:
             raise failed
@@ -169,6 +171,7 @@ class SingleRun:
                 *self.lab.shown_to(patch or folder),
             ],
             cache=BuildCache.of(folder, runs.parent) if runs and not given.is_copy else None,
+            spares=self.spares,
             sources=self.lab.sources,
             supplied=self.lab.supplied(),
             dropped=self.lab.dropped(),

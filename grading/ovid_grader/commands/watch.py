@@ -30,6 +30,7 @@ from ovid_grader.report import reports, watch_page
 from ovid_grader.report.watch_terminal import WatchTerminal
 from ovid_grader.sandbox.isolation import Isolation
 from ovid_grader.sandbox.sandbox import Sandboxes
+from ovid_grader.sandbox.work_folder import WorkFolder
 
 # A file's inode, mode, size and time of its last change, by its name.
 Snapshot = dict[str, tuple[int, int, int, int]]
@@ -61,13 +62,14 @@ class Watch:
             raise UsageError(f"another --watch is using {runs}; end it, or name another --runs") from None
         except OSError as error:
             raise UsageError(f"cannot write the page in {runs}: {error.strerror} (--runs)") from error
+        self.spares = WorkFolder()
 
     def main(self, grade: Callable[[], object]) -> int:
         """Calls `grade` now and after each save, until a signal comes."""
         for number in ENDING_SIGNALS:
             signal.signal(number, self._take_signal)
         say = self._call.progress.say
-        with contextlib.closing(self.page), ThreadPoolExecutor(1) as pool:
+        with contextlib.closing(self.spares), contextlib.closing(self.page), ThreadPoolExecutor(1) as pool:
             self._files, self._address = self._snapshot(), self.page.open()
             say(f"Each save runs the tests again, and Ctrl-C ends this. The page is at {self._address}")
             while not self._signal:
@@ -169,7 +171,7 @@ class _Round(SingleRun):
         super().__init__(call, choice, selection)
         assert isinstance(call.terminal, WatchTerminal) and call.runs is not None
         self._watch, self._terminal = watch, call.terminal
-        self.sandboxes = watch.sandboxes
+        self.sandboxes, self.spares = watch.sandboxes, watch.spares.path
         selection.put_failures_first(watch.last_failure)
         call.terminal.print_ready(selection.due(), {})
         watch.page.plan(choice.name(), selection.due(), call.runs.path)

@@ -27,13 +27,15 @@ def is_output(parts: Sequence[str]) -> bool:
     return _OUTPUT.search("/".join(parts)) is not None
 
 
-def find(root: str) -> list[str]:
-    """The outermost results in a folder."""
+def find(root: str, skipped: Sequence[str] = ()) -> list[str]:
+    """The outermost results in a folder, except those in the `skipped` folders."""
     found = []
     for parent, folders, files in os.walk(root):
         parts = os.path.relpath(parent, root).split(os.sep)
         # A real folder `store/latest` is judged by its files.
         names = {name for name in (*folders, *files) if name != "latest" and is_output([*parts, name])}
         found += [os.path.join(parent, name) for name in sorted(names)]
-        folders[:] = [name for name in folders if name not in names]
+        folders[:] = [
+            name for name in folders if name not in names and os.path.join(parent, name) not in skipped
+        ]
     return found

@@ -64,6 +64,12 @@ def walk(root: str, written: Collection[str] = ()) -> Iterator[Entry]:
                 waiting.append((name, item.path, rules))
 
 
+def generated_folders(root: str) -> list[str]:
+    """The outermost folders that a tool has filled, by their relative names."""
+    entries = (entry for entry in walk(root) if entry.why_not in (BUILT, IGNORED))
+    return [entry.name.removesuffix("/") for entry in entries if entry.name.endswith("/")]
+
+
 def secrets_of(entries: list[Entry]) -> secret_files.Secrets:
     """The secrets among the entries of a walk, also those that .gitignore names."""
     secrets, folders = secret_files.Secrets(), tuple[str, ...]()

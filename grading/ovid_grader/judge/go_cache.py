@@ -1,7 +1,7 @@
 """Compiles Go's standard library once for all uploads. Since Go 1.20, it comes only as source.
 
-An upload decides only which packages are compiled. That happens in a sandbox of its own, which has none of the upload's
-files. Each build then gets a private cache, whose large entries are links to files that it can only read.
+An upload decides only what is compiled (go_needs.py). That happens in a sandbox of its own, which has none of the
+upload's files. Each build then gets a private cache, whose large entries are links to files that it can only read.
 """
 
 from __future__ import annotations
@@ -9,24 +9,17 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hashlib
-import itertools
 import os
-import re
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 from ovid_grader.judge.build_cache import GO
 from ovid_grader.sandbox.work_folder import remove_tree
 
-IMPORTS = re.compile(rb"^import\s*(\([^)]*\)|.*)", re.MULTILINE)
-PATH = re.compile(rb'"([a-z][a-z0-9/]*)"')
-COMMAND = re.compile(r"^[^#\n]*?(?:\bgo|\$[({]GO[)}]) +(build|install|run|test|vet)\b.*", re.MULTILINE)
-# With each of these, the library is compiled differently.
-FLAGS, VARIABLES = ("-race", "-trimpath", "-buildmode=plugin", "-vet=off"), ("CGO_ENABLED=0",)
-FILES_MAX, HEAD_BYTES, UNUSED_SECONDS = 20_000, 1 << 16, 30 * 86_400
+UNUSED_SECONDS = 30 * 86_400
 SCRIPT = """set -e
 go list std | grep -Ev '(^|/)(internal|vendor)(/|$)' >std
 echo 'module warm' >go.mod
@@ -136,39 +129,6 @@ class GoCache:
             shutil.chown(path, self.uid, self.uid)
 
 
-def needs(tree: str, commands: str) -> tuple[set[str], set[str]]:
-    """The packages that a tree may import from the library, and the commands that compile them as its scripts do.
-
-    `commands` are those of the lab. Without a file of Go, there are no packages.
-    """
-    packages: set[str] = set()
-    scripts = [commands]
-    for path in itertools.islice(_files(tree), FILES_MAX):
-        if path.suffix == ".go":
-            blocks = IMPORTS.findall(_head(path))
-            packages |= {"runtime", *(name.decode() for block in blocks for name in PATH.findall(block))}
-        elif path.suffix == ".sh" or path.name in ("build", "Makefile"):
-            scripts.append(_head(path).decode(errors="replace"))
-    found = set()
-    for line in COMMAND.finditer("\n".join(scripts)):
-        is_test, words = line[1] in ("test", "vet"), re.split(r"""[\s"']+""", line[0])
-        flags = [flag for flag in FLAGS if flag in words and (is_test or flag != "-vet=off")]
-        variables = [each for each in VARIABLES if each in words]
-        found.add(" ".join([*variables, "go test -c" if is_test else "go build", *flags]))
-    return packages, found or {"go build"}
-
-
 def _marker(command: str) -> str:
     """The name of the file that lists the packages which a command has compiled."""
-    return re.sub(r"\W+", "-", command)
-
-
-def _files(tree: str) -> Iterator[Path]:
-    for parent, folders, names in os.walk(tree):
-        folders[:] = [name for name in folders if not name.startswith(".")]
-        yield from (path for name in names if not (path := Path(parent, name)).is_symlink())
-
-
-def _head(path: Path) -> bytes:
-    with path.open("rb") as file:
-        return file.read(HEAD_BYTES)
+    return f"compiled-{hashlib.sha256(command.encode()).hexdigest()[:16]}"

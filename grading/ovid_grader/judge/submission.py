@@ -19,8 +19,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from ovid_grader import MASTER
-from ovid_grader.intake import outputs, scripts, toolchains
-from ovid_grader.judge import build_cache, cargo, go_cache, outside, overlay
+from ovid_grader.intake import outputs, scripts, toolchains, working_folder
+from ovid_grader.judge import build_cache, cargo, go_needs, outside, overlay
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.findings import BUILD_FAILED, Blame, Finding
 from ovid_grader.judge.go_cache import GoCache
@@ -31,6 +31,7 @@ from ovid_grader.sandbox.installations import is_in
 from ovid_grader.sandbox.isolation import Isolation, readable_by_others
 from ovid_grader.sandbox.order import HOSTS_FOLDER, MIB, NODE_FOLDER, Finished, Limits, Order
 from ovid_grader.sandbox.sandbox import Sandboxes
+from ovid_grader.sandbox.spares import Spares
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
 from ovid_grader.sandbox.work_folder import WorkFolder, remove_tree
 from ovid_master.run.trials import NAMESPACES
@@ -40,6 +41,8 @@ from ovid_master.system.costs import Costs
 from ovid_master.system.mounts import Surroundings
 from ovid_master.system.text import printable
 
+# The two trees whose large folders are kept as spares.
+SOURCE, BUILT = "source", "built"
 # The name of every tree that a sandbox starts in, and that of the servers' files beside a suite.
 NODE, SERVERS = os.path.basename(NODE_FOLDER), "upload"
 # The usual places of secrets in a home folder, which nothing in a sandbox needs.
@@ -89,6 +92,7 @@ class Submission:
     has_stepper: bool = False  # whether the sandbox gets ovid, for virtual time or in place of the master
     shown: list[str] = field(default_factory=list)  # seen even inside hidden folders
     cache: BuildCache | None = None
+    spares: str = ""  # with --watch: a folder that outlasts it; see spares.py
     # See the methods of `GradedLab` with these names.
     sources: list[str] = field(default_factory=list)
     supplied: Files = field(default_factory=dict)
@@ -116,6 +120,7 @@ class Submission:
         # Others may pass through, to what is theirs, but not look around.
         os.chmod(self.work, 0o711)
         self.built = self.new_tree()
+        self.resources.callback(self._retire, self.built, BUILT)
         self.test_place = self.test_place or os.path.join(self.work, "test")
         self.missing_compiler: str | None = None  # that the build has called, although it has not failed
         self._go_cache = ""  # the shared one, once a tree has links into it
@@ -185,10 +190,10 @@ class Submission:
         if trusted:
             self._check_script(self.folder, "build")
             self._build_here(limits.seconds, on_line)
-            self._copy(self.folder, self.built)
+            self._copy(self.built, BUILT)
         elif self._needs_no_build():
             self.notes.append("build is missing, so nothing was built")
-            self._copy(self.folder, self.built)
+            self._copy(self.built, BUILT)
         else:
             self._build_in_sandbox(self.build_limits(), network, on_line)
         # Not before: `build` may have made them.
@@ -203,7 +208,7 @@ class Submission:
     def lend_go_cache(self, tree: str, on_line: Callable[[str], None] = lambda line: None) -> None:
         """Gives a tree with Go code a cache that has the standard library."""
         program = shutil.which("go", path=self.variables()["PATH"])
-        packages, commands = go_cache.needs(tree, self.commands) if program else (set(), set())
+        packages, commands = go_needs.of(tree, self.commands) if program else (set(), set())
         if program is None or not packages:
             return
 
@@ -227,7 +232,7 @@ class Submission:
     def rebuilt(self, supplied: Files, edited: Files | None = None) -> Iterator[Submission]:
         """This submission, built again with other files of the lab or of its own; or BuildFailed."""
         limits, network, is_cut_short = self.build_settings
-        other = replace(self, supplied=supplied, cache=None, path=None, notes=[], remarks=[])
+        other = replace(self, supplied=supplied, cache=None, spares="", path=None, notes=[], remarks=[])
         other.edited = edited or self.edited
         with contextlib.closing(other):
             other.build(limits, False, network, is_cut_short=is_cut_short)
@@ -247,7 +252,8 @@ class Submission:
 
     def _build_in_sandbox(self, limits: Limits, network: bool, on_line: Callable[[str], None]) -> None:
         source = self.new_tree()
-        self._copy(self.folder, source)
+        self.resources.callback(self._retire, source, SOURCE)
+        self._copy(source, SOURCE)
         self._check_script(source, "build")
         if self.cache:
             self.cache.restore(source, self.isolation.uid)
@@ -265,7 +271,7 @@ class Submission:
         if order.private and not order.surroundings and not order.shares_temporary:
             self._trace_build(order)
         order.command = [os.path.join(order.folder, "build")]
-        order.keep = self.built
+        order.keep, order.spares = self.built, self._spares(BUILT).path
         if self.cache:
             order.environment["GOCACHE"] = os.path.join(self.shown_folder, build_cache.GO)
         finished = self._run(order, on_line)
@@ -275,7 +281,7 @@ class Submission:
             raise BuildFailed("\n".join([text, *self.remarks]), blame)
         output = (finished.stdout + finished.stderr).decode(errors="replace")
         self.missing_compiler = toolchains.missing_in_output(output, self.is_installed)
-        remove_tree(source)
+        self._retire(source, SOURCE)
         if self.cache:
             self.cache.keep(self.built)
         if not os.path.islink(compiled := os.path.join(self.built, build_cache.GO)):
@@ -317,7 +323,7 @@ class Submission:
     def master_arguments(self, order: Order, arguments: list[str], is_traced: bool, relay: str) -> list[str]:
         """Adds the options that depend on the sandbox."""
         words, temporary = ["-", "--directory", order.folder, *arguments], order.environment["TMPDIR"]
-        words += ["--server-output", order.output]
+        words += ["--private-directory", "--server-output", order.output]
         # They stay until the sandbox ends, so that they count against the disk limit.
         words += ["--server-folders", os.path.join(temporary, HOSTS_FOLDER)]
         words += ["--relay", relay] if relay else []
@@ -405,13 +411,27 @@ class Submission:
             if order.private:
                 remove_tree(order.private)
 
-    def _copy(self, source: str, target: str) -> None:
+    def _spares(self, kind: str) -> Spares:
+        return Spares(self.spares and os.path.join(self.spares, kind))
+
+    def _retire(self, tree: str, kind: str) -> None:
+        """Removes a tree, but keeps its large folders if another round may follow."""
+        if self.spares and os.path.isdir(tree):
+            with contextlib.suppress(OSError):
+                self._spares(kind).keep(tree, working_folder.generated_folders(tree))
+        remove_tree(tree)
+
+    def _copy(self, target: str, kind: str) -> None:
+        source, spares = self.folder, self._spares(kind)
         try:
-            left_out = [path for path in self.hidden if os.path.realpath(path) != source]
-            left_out += outputs.find(source)
+            unchanged = spares.unchanged(source)
+            left_out = [os.path.join(source, name) for name in unchanged]
+            left_out += outputs.find(source, left_out)
+            left_out += [path for path in self.hidden if os.path.realpath(path) != source]
             copy_tree(source, target, self.isolation.uid, left_out, self.limits.disk_bytes)
             overlay.write(self.edited, target, self.isolation.uid)
             self.notes += scripts.repair(target, self.programs)
+            spares.add_to(target, unchanged)
             self._supply(target)
         except TooLarge as error:
             raise BuildFailed(

@@ -65,6 +65,7 @@ class ForkServer:
         self._python = python
         self._lock = threading.Lock()
         self._control: socket.socket | None = None
+        self._stop: Callable[[], object] = lambda: None
 
     def fork(self, console: list[int]) -> Child:
         """A new supervisor, which waits for its order. Any thread may call this."""
@@ -84,6 +85,12 @@ class ForkServer:
             for descriptor in theirs:
                 os.close(descriptor)
         return Child(ours)
+
+    def close(self) -> None:
+        """Waits for the server's end. A later `fork` starts another one."""
+        with self._lock:
+            self._stop()
+            self._control = None
 
     def _send(self, descriptors: list[int]) -> None:
         if self._control is not None:
@@ -106,7 +113,7 @@ class ForkServer:
                 cwd="/",
                 env=environment.for_python(),
             )
-        weakref.finalize(self, _stop, ours, process)
+        self._stop = weakref.finalize(self, _stop, ours, process)
         return ours
 
 

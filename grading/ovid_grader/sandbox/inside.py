@@ -67,6 +67,9 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
     left = _others() if status is not None else []
     with contextlib.suppress(OSError):
         os.kill(-1, signal.SIGKILL)
+        # The CPU time of a process counts only once it has been reaped. This ends with a ChildProcessError.
+        while True:
+            os.wait()
     _tell(report, status=status, left=left, logs=read_logs(outputs), sanitizers=sanitizers.scan(outputs))
     # The supervisor looks at the files now, copies what is wanted, and then ends this process and with it the files.
     while os.read(command, 1) == EXPLAIN:

@@ -11,6 +11,7 @@ import contextlib
 import importlib
 import json
 import os
+import resource
 import select
 import signal
 import sys
@@ -25,6 +26,7 @@ from ovid_grader.sandbox.census import size_of
 from ovid_grader.sandbox.inside import EXPLAIN, exit_status, read_logs, run_as_init, start_payload
 from ovid_grader.sandbox.order import Order, Outcome
 from ovid_grader.sandbox.overtime import Overtime
+from ovid_grader.sandbox.spares import Spares
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
 from ovid_master.system import console, linux, own_program, trace_files
 
@@ -271,8 +273,11 @@ class InNamespaces(Supervisor):
     def _keep(self) -> None:
         """The folder as the build left it. Nothing runs in the sandbox any more, so nothing moves meanwhile."""
         source = f"/proc/{self.init}/root{self.order.folder}"
+        spares, target = Spares(self.order.spares), self.order.keep or ""
         try:
-            copy_tree(source, self.order.keep or "", self.order.uid, [])
+            unchanged = spares.unchanged(source)
+            copy_tree(source, target, self.order.uid, [os.path.join(source, name) for name in unchanged])
+            spares.add_to(target, unchanged)
         except (OSError, TooLarge) as error:
             self.outcome.error = f"cannot save the build output: {error}"
 
@@ -501,6 +506,8 @@ def supervise(requests: int, record: int, report: int, *person: int) -> None:
             supervisor.run()
     except Exception as error:  # whatever it is, the grader must hear of it
         supervisor.outcome.error = f"{type(error).__name__}: {error}"
+    usages = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+    supervisor.outcome.cpu_seconds = sum(usage.ru_utime + usage.ru_stime for usage in usages)
     with os.fdopen(report, "wb") as file:
         file.write(supervisor.outcome.to_line())
 

@@ -69,6 +69,7 @@ class Order:
     uid: int | None = None  # who the submission is, where the grader is root
     uid_processes: int = 0  # threads that this identity may have in all, other sandboxes included
     keep: str | None = None  # where to copy the submission's folder afterwards
+    spares: str = ""  # the folders that need not be copied there again; see `spares`
     traces: str | None = None  # where to copy the servers' traces afterwards
     hidden: list[str] = field(default_factory=list)  # seen as empty
     needed: list[str] = field(default_factory=list)  # seen whatever lies above them
@@ -119,6 +120,7 @@ class Outcome:
     left: list[str] = field(default_factory=list)  # command lines of processes that lived on
     notes: list[str] = field(default_factory=list)
     sanitizers: Reports | None = None
+    cpu_seconds: float = 0.0  # of the supervisor, and of all that it has started
 
     def to_line(self) -> bytes:
         """The outcome as one line."""

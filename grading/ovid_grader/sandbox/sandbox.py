@@ -13,12 +13,16 @@ from dataclasses import dataclass, field, replace
 from ovid_grader.sandbox.forkserver import Child, ForkServer
 from ovid_grader.sandbox.lines import Lines
 from ovid_grader.sandbox.order import Finished, Order, Outcome
+from ovid_master.system.costs import TIME, Costs
 
 # How much longer than its limit a sandbox may take to be set up and to end before its supervisor is ended as well.
 GRACE_SECONDS = 30.0
 DRAIN_SECONDS = 1.0
 # A longer timeout would overflow.
 SELECT_SECONDS_MAX = 1e6
+BUILDS, TESTS = "builds", "sandboxes"
+# The CPU time of all sandboxes of this process.
+SPENT = Costs()
 
 
 @dataclass
@@ -34,10 +38,23 @@ class _Stream:
         self.data += data[: max(0, self.bytes_max - len(self.data))]
 
 
+def add_costs(costs: Costs) -> None:
+    """Completes a table that has only the runs inside the sandboxes. All sandboxes must be closed."""
+    rows, times = costs.groups[TIME], os.times()
+    inside = sum(rows.values())
+    for name, milliseconds in SPENT.groups[TIME].items():
+        rows[name] += max(0, milliseconds - inside * (name == TESTS))
+    children = round(1000 * (times.children_user + times.children_system))
+    rows["the grader's helpers"] += max(0, children - sum(rows.values()))
+    costs.add_time("grader", time.process_time())
+
+
 class Sandboxes:
     """Those that run now, so that an interruption can end them all."""
 
-    def __init__(self) -> None:
+    def __init__(self, purpose: str = "") -> None:
+        """`purpose` is the row of `--costs` for all of them."""
+        self._purpose = purpose
         self._lock = threading.Lock()
         self._running: set[Child] = set()
         self._servers: dict[str, ForkServer] = {}
@@ -81,6 +98,11 @@ class Sandboxes:
             for child in self._running:
                 child.write(b"i")
 
+    def close(self) -> None:
+        """Ends the fork servers, whose CPU time then counts as that of this process's children."""
+        for server in self._servers.values():
+            server.close()
+
     def _attend(self, child: Child, order: Order, started_at: float, lines: dict[str, Lines]) -> Finished:
         output_max = order.limits.output_bytes
         streams = {
@@ -114,8 +136,10 @@ class Sandboxes:
                     told = True
                     child.write(b"o")
         selector.close()
+        outcome = self._outcome(bytes(streams["outcome"].data))
+        SPENT.add_time(self._purpose or (BUILDS if order.keep else TESTS), outcome.cpu_seconds)
         return Finished(
-            self._outcome(bytes(streams["outcome"].data)),
+            outcome,
             bytes(streams["stdout"].data),
             bytes(streams["stderr"].data),
             bytes(streams["record"].data),

@@ -209,14 +209,16 @@ def copy_tree(
     """
     os.makedirs(target, exist_ok=True)
     budget = [bytes_max if bytes_max is not None else -1, files_max]
-    skipped = {os.path.realpath(path) for path in left_out}
+    # No link below `source` is followed, so the real path of each entry follows from its own.
+    real, paths = os.path.realpath(source), map(os.path.realpath, left_out)
+    skipped = {os.path.join(source, os.path.relpath(path, real)) for path in paths}
     _copy_folder(source, target, uid, skipped, budget)
 
 
 def _copy_folder(source: str, target: str, uid: int | None, skipped: set[str], budget: list[int]) -> None:
     with os.scandir(source) as entries:
         for entry in entries:
-            if skipped and os.path.realpath(entry.path) in skipped and not entry.is_symlink():
+            if entry.path in skipped:
                 continue
             goal = os.path.join(target, entry.name)
             budget[1] -= 1

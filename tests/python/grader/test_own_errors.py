@@ -93,3 +93,4 @@ class Observers(InSandbox):
         with mock.patch.dict("os.environ", OVID_BIN=str(OVID)):
             done = grade("--submission", EXAMPLES / "correct", "--tests", self.tests, DEFAULT_CLOCK, *words)
         self.assertIn("1 of 1 correct", done.stdout, done.stderr)
+        self.assertRegex(done.stderr, r"\n +[1-9]\d*  builds\n")

@@ -101,6 +101,24 @@ class Watch(WithHandout):
         self.assertNotRegex(said, "interrupted|not run|build failed")
         self.assertEqual(running(f"sleep {mark}"), [])
 
+    def test_a_round_has_the_installed_files_as_they_are_now(self):
+        library = self.mine / "node_modules/serve"
+        for build in "true", None:
+            with self.subTest(build):
+                write_submission(self.mine, ". node_modules/serve")
+                write(self.mine, {"node_modules/serve": SERVE, "build": f"#!/bin/sh\n{build}\n"})
+                if build is None:
+                    (self.mine / "build").unlink()
+                self.start("-kalive")
+                self.assertIn("1 of 1 correct", self.read())
+                self.save("note", "the same library")
+                self.assertIn("1 of 1 correct", self.read())
+                library.write_text("exit 1")
+                self.save("note", "another library")
+                self.assertIn("0 of 1 correct", self.read())
+                self.watch.terminate()
+                self.watch.wait()
+
     def test_only_the_students_own_files_count_as_a_save(self):
         write(self.mine, {".gitignore": "*.journal\n"})
         self.start("-kalive", "--runs=my-runs", "--trace=pages")

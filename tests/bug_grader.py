@@ -37,7 +37,7 @@ Scripts = dict[str, Callable[[], bool]]
 
 
 class Reordered(Runner):
-    """Needs `--search 0`, because it runs the search's scripts itself."""
+    """A lab with scripts needs `--search 0`, because this runs the search's scripts itself."""
 
     def grade_all(
         self, cases: list[Case], on_result: Callable[[int, int, Result | None], None]
@@ -95,6 +95,8 @@ def breaks_promise(tester: ScriptTester, trial: Case, passed: Callable[[], Attem
 
 if __name__ == "__main__":
     with mock.patch.object(single_run, "Runner", Reordered):
-        options = ["--search=0", "--jobs=1", "--runs=none", "--shrink-seconds=0"]
+        options = ["--jobs=1", "--runs=none", "--shrink-seconds=0"]
+        if sys.argv[2:4] != ["--lab", "glomers"]:
+            options.append("--search=0")
         # The grader gets no results, so this is its status unless it has failed itself.
         sys.exit(Grading([*sys.argv[2:], *options]).main() != SOME_WRONG)

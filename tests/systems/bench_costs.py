@@ -24,6 +24,7 @@ from pathlib import Path
 
 import bench
 import bench_busy
+import bench_tries
 from bench_busy import new_bench
 
 WAITING = {
@@ -36,11 +37,11 @@ WAITING = {
 # A run that has not ended by then counts as infinite.
 WAITING_SECONDS_MAX = 15
 TRUE_COUNT = 200
-ETCD_SEEDS = 10
+ETCD_SEEDS, GO_SUITE_SEEDS = 10, 3
 ONE_TEST = "-k generated/seed-1"
 # Repeated measurements of one build differ by up to so much.
 SLOWDOWN_MAX = 1.1
-DEFAULT_ROWS = "^(grades|etcd|holds|busy|fresh clone):"
+DEFAULT_ROWS = "^(grades|etcd|holds|busy|suites|tries|flakes|builds|fresh clone):"
 
 
 @dataclass(frozen=True)
@@ -147,7 +148,7 @@ def waiting_programs(scratch: Path) -> Path:
     return files
 
 
-def rows(ovid: str, scratch: Path) -> Iterator[Row]:
+def rows(ovid: str, scratch: Path, go_suite: Path | None) -> Iterator[Row]:
     yield Row("grades", "the chat room in Python", partial(grade, scratch, "chatroom", "python", ""))
     for language in ("python", "go"):
         name = f"one test of Raft in {language.title()}"
@@ -162,8 +163,39 @@ def rows(ovid: str, scratch: Path) -> Iterator[Row]:
     for file in sorted(bench_busy.ROWS.glob("*.toml")):
         virtual = partial(bench_busy.in_virtual_time, file, "")
         yield Row("busy", file.stem, virtual, partial(bench_busy.on_linux, file))
+    yield from rows_of_tries(scratch, go_suite)
     yield Row("fresh clone", "`python3 grading/grading.py`", first_command, is_of_commit=True)
     yield from further_rows(scratch)
+
+
+def rows_of_tries(scratch: Path, go_suite: Path | None) -> Iterator[Row]:
+    def passing(package: Path, command: str, seeds: int, ovid: str) -> float:
+        return bench_tries.seed_of_passing(bench_tries.compiled(scratch, package), command, seeds, ovid)
+
+    def linux(package: Path, command: str) -> float:
+        return on_linux(bench_tries.compiled(scratch, package), f"FIXED=1 {command}")
+
+    def explain(command: str, ovid: str) -> tuple[float, float]:
+        return bench_tries.explain(bench_tries.compiled(scratch, own), command, ovid)
+
+    def one_try(command: str, ovid: str) -> float:
+        return explain(command, ovid)[1]
+
+    def flake(command: str, ovid: str) -> float:
+        return explain(command, ovid)[0] / (seeds * passing(own, command, seeds, ovid))
+
+    own, seeds = bench_tries.FILES, bench_tries.SEEDS
+    for name, command in bench_tries.SUITES.items():
+        seed = partial(passing, own, command, seeds)
+        yield Row("suites", f"one of ten seeds, with {name}", seed, partial(linux, own, command))
+        yield Row("tries", f"one more try, with {name}", partial(one_try, command))
+        yield Row("flakes", f"a flake with {name}, as a multiple of its seeds", partial(flake, command))
+    if go_suite:
+        command = bench_tries.SUITES["Go"]
+        seed = partial(passing, go_suite, command, GO_SUITE_SEEDS)
+        yield Row("suites", f"a seed of {go_suite.name}", seed, partial(linux, go_suite, command))
+    build = partial(bench_tries.second_build, scratch)
+    yield Row("builds", "the second upload of a lab with `-race`", build, partial(build, None))
 
 
 def further_rows(scratch: Path) -> Iterator[Row]:
@@ -231,6 +263,9 @@ def main() -> int:
     parser.add_argument(
         "--old-commit", help="the other one's commit, whose fresh clone is compared with HEAD's"
     )
+    parser.add_argument(
+        "--go-suite", type=Path, help="a Go package whose tests get a row, such as a course's Raft"
+    )
     parser.add_argument("--rounds", type=int, default=3, help="how often all modes take turns")
     parser.add_argument(
         "--only", default=DEFAULT_ROWS, help="a pattern for the rows, or '' for all (default: %(default)s)"
@@ -240,7 +275,7 @@ def main() -> int:
         parser.error("run this as root")
     with tempfile.TemporaryDirectory() as scratch:
         groups: dict[str, list[Row]] = {}
-        for row in rows(options.ovid, Path(scratch)):
+        for row in rows(options.ovid, Path(scratch), options.go_suite):
             if re.search(options.only, f"{row.group}: {row.name}"):
                 groups.setdefault(row.group, []).append(row)
         if not groups:

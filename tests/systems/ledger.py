@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Counts the engine's work for six small jobs, and compares it with `ledger.json`.
+"""Counts the engine's work for a few small jobs, and compares it with `ledger.json`.
 
 Counts repeat exactly, so a change of 3 % fails until its commit updates the file with --write. Other versions of the
 programs under test, or another kind of machine, give other runs. Only a large rise fails there.
@@ -29,6 +29,7 @@ from ovid_master.system.costs import Costs
 
 FILE = Path(__file__).with_suffix(".json")
 BUSY = Path(__file__).with_name("busy")
+TRIES = Path(__file__).with_name("tries")
 CHANGE_MAX = 0.03
 # Under other conditions. A small count may also rise by the second number.
 RISE_ELSEWHERE_MAX, SLACK_ELSEWHERE = 0.25, 200
@@ -65,11 +66,23 @@ def busy(name: str, ovid: str, folder: Path) -> list[str]:
     return [ovid, "test", f"{name}.toml", "--seed=1"]
 
 
+# Only a suite with inherited surroundings is searched for the goroutines that it leaves behind.
+GO_SUITE = 'surroundings = "inherited"\n[test]\nsuite = "go test -run Before"\n'
+
+
+def go_suite(ovid: str, folder: Path) -> list[str]:
+    for file in ("go.mod", "stock_test.go"):
+        shutil.copy(TRIES / file, folder)
+    (folder / "system.toml").write_text(GO_SUITE)
+    return [ovid, "test", "--seeds=3", "--date=2027-01-01"]
+
+
 JOBS: dict[str, Callable[[str, Path], list[str]]] = {
     **{f"raft in {language}": partial(grade, language) for language in ("python", "go", "java")},
     "etcd": etcd,
     "shell script": partial(busy, "shell"),
     "pytest": partial(busy, "pytest"),
+    "go suite": go_suite,
 }
 
 
@@ -133,21 +146,18 @@ def main() -> int:
     options = parser.parse_args()
     ledger, here = json.loads(FILE.read_text()), conditions()
     jobs = [job for job in JOBS if re.search(options.pattern, job)]
-    is_elsewhere = ledger["conditions"] != here
     if not jobs:
         parser.error(f"-k matches none of these jobs: {', '.join(JOBS)}")
     if options.write is not None and not options.write.strip():
         parser.error("--write needs a reason")
-    if is_elsewhere:
-        if options.write and len(jobs) < len(JOBS):
-            parser.error("the ledger was written under other conditions, so --write needs all jobs")
-        print(
-            f"Only a rise of {RISE_ELSEWHERE_MAX:.0%} fails, since these conditions differ from the ledger's:"
-        )
-        print(*(f"  {line}" for line in here if line not in ledger["conditions"]), sep="\n")
     has_changed = False
     for job in jobs:
-        entry, counted = ledger["jobs"].get(job, {"counts": {}}), count(job, options.ovid)
+        entry, counted = ledger["jobs"].get(job, {"counts": {}, "conditions": []}), count(job, options.ovid)
+        if is_elsewhere := entry["conditions"] != here:
+            others = "; ".join(line for line in here if line not in entry["conditions"])
+            print(
+                f"{job}: only a rise of {RISE_ELSEWHERE_MAX:.0%} fails, since these conditions differ: {others}"
+            )
         changed = list(changes(entry["counts"], counted, is_elsewhere))
         print(f"{job}: {'changed' if changed else 'as recorded'}", flush=True)
         for name, before, now in changed:
@@ -155,9 +165,9 @@ def main() -> int:
         has_changed |= bool(changed)
         # A job within the limit keeps its entry, so that small rises add up.
         if options.write and (changed or is_elsewhere):
-            ledger["jobs"][job] = {"reason": options.write, "counts": counted}
+            ledger["jobs"][job] = {"reason": options.write, "conditions": here, "counts": counted}
     if options.write:
-        FILE.write_text(json.dumps({**ledger, "conditions": here}, indent=2) + "\n")
+        FILE.write_text(json.dumps(ledger, indent=2) + "\n")
     elif has_changed:
         print(
             f"If this is intended, commit the result of: tests/systems/ledger.py {options.ovid} --write REASON"

@@ -57,7 +57,7 @@ impl Engine {
         }
     }
 
-    /// Changes only the last holds; see [`Stepper::amend_preemption`](ovid_stepper::Stepper::amend_preemption).
+    /// Changes only the last holds, like [`ovid_stepper::Stepper::amend_preemption`].
     pub fn amend_preemption(&mut self, preemption: Preemption) {
         assert!(self.holds.preemption.replace(preemption).is_some(), "threads are held already");
         for (&host, process) in &mut self.running {

@@ -323,7 +323,7 @@ class Submission:
     def master_arguments(self, order: Order, arguments: list[str], is_traced: bool, relay: str) -> list[str]:
         """Adds the options that depend on the sandbox."""
         words, temporary = ["-", "--directory", order.folder, *arguments], order.environment["TMPDIR"]
-        words += ["--private-directory", "--server-output", order.output]
+        words += ["--server-output", order.output]
         # They stay until the sandbox ends, so that they count against the disk limit.
         words += ["--server-folders", os.path.join(temporary, HOSTS_FOLDER)]
         words += ["--relay", relay] if relay else []

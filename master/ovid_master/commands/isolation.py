@@ -53,5 +53,5 @@ def mechanism(options: argparse.Namespace, level: str) -> tuple[Tracing | None, 
     else:
         why = trials.of_tracing(program) if is_free else ""
         if not why:
-            return Tracing(program, options.surroundings, options.private_directory), ""
+            return Tracing(program, options.surroundings), ""
     return None, f"namespaces are unavailable ({no_namespaces}), and so is ptrace ({why})" if is_free else why

@@ -101,8 +101,6 @@ def make_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--surroundings", type=Surroundings.from_text, help=argparse.SUPPRESS)
     parser.add_argument("--unattended", action="store_true", help=argparse.SUPPRESS)
-    # In the grader's sandbox, nobody else can change the servers' directory during the run.
-    parser.add_argument("--private-directory", action="store_true", help=argparse.SUPPRESS)
     # The grader converts the capture itself, since its sandbox may have no ovid.
     parser.add_argument("--keep-capture", action="store_true", help=argparse.SUPPRESS)
     # Records the lines of code that the servers run, and records them anew from each of these seconds on.

@@ -238,7 +238,7 @@ class Files(Saving):
         self.put("system.toml", '[test]\nonce = "sh job"')
         self.put("job", "test $(od -An -N1 -tu1 /dev/urandom) -ne 7")
         shown = self.find("--shrink-limit=0")
-        seeds = f"seeds = {20 * shown['seed']}\n"
+        seeds = f"seeds = {19 * shown['seed']}\n"
         self.assertIn("the file checks a fix with", shown["text"])
         self.assertIn(seeds, self.file.read_text())
         # This fix moves the failure to other seeds.

@@ -60,7 +60,7 @@ class Snapshots(WithServer):
     def test_a_failure_that_only_a_snapshot_shows_does_not_count(self):
         self.write(f"sum(range(3_000_000)); before = {CPU_TIME}", f"assert {CPU_TIME} >= before")
         said = self.ovid("--seeds", 4, "--jobs", 1, "--json", "report.json", status=0)
-        self.assertEqual(said.count("a defect in ovid's snapshots"), 1, said)
+        self.assertEqual(said.count("has influenced it, so the run does not count"), 1, said)
         seeds = json.loads((self.folder / "report.json").read_text())["seeds"]
         self.assertEqual([each["seed"] for each in seeds], [1, 2, 3, 4])
 

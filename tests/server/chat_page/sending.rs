@@ -27,6 +27,8 @@ fn messages_that_wait_for_frozen_servers_show_once_and_are_never_called_not_sent
         submit(&mut page, "#text", text);
     }
     reload(&mut page);
+    // The page shows its outbox before it has loaded the history.
+    see(&mut page, "#messages li:not(.pending) .text", "ok");
     see(&mut page, ".unconfirmed", "Not confirmed yet");
     see(&mut page, ".queued", "Waiting for your earlier message");
     assert_eq!((shown(&mut page), page.text(".failed")), (Value::from(all), String::new()));

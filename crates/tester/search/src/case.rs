@@ -9,6 +9,7 @@ use ovid_agent::time::Time;
 use ovid_engine::HoldPoint;
 use serde::{Deserialize, Serialize};
 
+use crate::late_line::LateLine;
 use crate::machine::Machine;
 use crate::reseed::Reseed;
 
@@ -19,6 +20,8 @@ pub struct Case<F = ()> {
     pub seed: u64,
     pub time_limit_s: u64,
     pub selection: Selection,
+    /// If it is set, threads are held only there.
+    pub late_line: Option<LateLine>,
     /// The most holds of threads.
     pub holds: Option<u64>,
     /// One more hold after those.

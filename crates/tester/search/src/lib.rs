@@ -6,7 +6,8 @@
 //! machine, and [`Results`] is its folder in the [`store`]. A [`Budget`] limits a search by counted work.
 //! [`Experiments`] on a failure find its [`Cause`], and may need only an [`Excerpt`] of each run.
 //!
-//! A case may fix the [`Machine`], which its seed otherwise chooses.
+//! A case may fix the [`Machine`], which its seed otherwise chooses, and may hold threads only at a
+//! [`LateLine`].
 //!
 //! This crate knows no workload, no cluster and no suite. A subject says which [`Choices`] it has, and the
 //! search varies and mentions only those.
@@ -18,6 +19,7 @@ mod budget;
 mod case;
 mod cause;
 mod excerpt;
+mod late_line;
 mod machine;
 mod process;
 mod progress;
@@ -41,6 +43,7 @@ pub use self::budget::{Budget, work_of};
 pub use self::case::{Case, Choices, Happened, Numbers, Selection};
 pub use self::cause::{Cause, Line, Place};
 pub use self::excerpt::Excerpt;
+pub use self::late_line::LateLine;
 pub use self::machine::{Day, Machine, Scope, Source, TimeOfDay};
 pub use self::process::{hide_from_programs, is_time_up, last_position, stop_on_signals, watch_time_limit};
 pub use self::progress::{Pace, is_past, print_costs, progress_bar, real_now};

@@ -33,6 +33,7 @@ use self::measuring::{Measured, Measurement};
 use crate::budget::Budget;
 use crate::case::{Case, Selection};
 use crate::excerpt::Excerpt;
+use crate::late_line::LateLine;
 use crate::lock;
 use crate::machine::Machine;
 use crate::progress::{Pace, ProgressLog, progress_bar};
@@ -51,9 +52,10 @@ pub struct Settings {
     pub store: PathBuf,
     /// By default, the number of CPUs.
     pub jobs: Option<NonZeroUsize>,
-    /// With the next four, the default of each [`Case`].
+    /// With the next five, the default of each [`Case`].
     pub time_limit_s: u64,
     pub selection: Selection,
+    pub late_line: Option<LateLine>,
     pub holds: Option<u64>,
     pub hold_point: Option<HoldPoint>,
     pub machine: Machine,
@@ -141,6 +143,7 @@ impl<'a, S: Subject> Session<'a, S> {
             seed,
             time_limit_s: self.settings.time_limit_s,
             selection: self.settings.selection.clone(),
+            late_line: self.settings.late_line.clone(),
             holds: self.settings.holds,
             hold_point: self.settings.hold_point,
             takes_stacks: false,
@@ -159,6 +162,18 @@ impl<'a, S: Subject> Session<'a, S> {
         bar: &ProgressBar,
     ) -> anyhow::Result<Option<(usize, Recorded<S>)>> {
         self.first_in(Mode::Shared, count, case, is_wanted, bar)
+    }
+
+    /// Like [`Self::first_of`], for cases that differ only from their [`LateLine`] on. They share a snapshot
+    /// of that moment.
+    pub fn first_try(
+        &self,
+        count: usize,
+        case: impl Fn(usize) -> Case<S::Schedule> + Sync,
+        is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<Option<(usize, Recorded<S>)>> {
+        self.first_in(Mode::Excerpt(&Excerpt::default()), count, case, is_wanted, bar)
     }
 
     fn first_in(

@@ -38,6 +38,10 @@ pub struct Sighting {
     /// Whether a hold would take effect only where Python switches threads.
     /// [`Hold::place`](crate::Hold::place) then has the last line before that.
     pub runs_on: bool,
+    /// Whether the code belongs to a dependency of the program.
+    pub is_in_package: bool,
+    /// The address of the lock or the channel that compiled code is about to use.
+    pub lock: Option<u64>,
     /// By the program's clock.
     pub at_ns: u64,
     /// See [`Hold::place`](crate::Hold::place).

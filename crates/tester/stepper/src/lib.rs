@@ -43,6 +43,7 @@ mod files;
 mod focus;
 mod hash;
 mod hold_point;
+mod lateness;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
     path = "host/absent.rs"
@@ -95,6 +96,7 @@ pub use self::files::{Files, Image};
 pub use self::focus::{Focus, SourceLine};
 pub use self::hash::FixedHasher;
 pub use self::hold_point::{HoldPoint, Sighting};
+pub use self::lateness::Lateness;
 pub use self::host::supervise;
 pub use self::incident::{Incident, IncidentKind};
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
@@ -224,6 +226,8 @@ pub struct Preemption {
     pub focus: Option<Focus>,
     /// It applies to the processes that have not had these or other settings before.
     pub strategy: Strategy,
+    /// If it is set, the seed chooses no holds.
+    pub lateness: Option<Lateness>,
     /// One more hold, after number `count_max`.
     pub point: Option<HoldPoint>,
     /// Whether a step ends at the last hold, with [`Step::shown_threads`]. That changes the rest of the run.
@@ -243,6 +247,7 @@ impl Preemption {
             count_max,
             focus: None,
             strategy: Strategy::of_seed(seed),
+            lateness: None,
             point: None,
             takes_stacks: false,
             is_for_suite: false,

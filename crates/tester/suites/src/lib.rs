@@ -21,6 +21,7 @@ mod automake;
 mod catalog;
 mod ctest;
 mod go;
+mod go_crash;
 mod go_json;
 mod go_plan;
 mod gradescope;

@@ -9,6 +9,7 @@ use crate::output::Output;
 use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult, failed_tests};
 use crate::runner::{self, Format};
 use crate::slots::{self, Template};
+use crate::go_crash;
 use crate::{
     FOLDER, Suite, automake, ctest, go, go_plan, gradescope, java, junit, libtest, nextest, reporters, tap,
     verdicts,
@@ -235,7 +236,8 @@ impl Part {
         if self.has_watchdog(suite) && !suite.is_implied {
             reading.unfinished.extend(ending.stacks.iter().filter_map(|calls| java::running_test(calls)));
         }
-        reading.fail_unfinished(ending);
+        let crash = (ending.code == Some(GO_CRASH_STATUS)).then(|| go_crash::find(&printed[1])).flatten();
+        reading.fail_unfinished(ending, crash.as_deref());
         // A runner that only lists has no failures to explain another status.
         reading.may_lack_tests |=
             suite.only_lists && !matches!(ending.code, Some(0 | NO_TESTS)) && !reading.has_failure();
@@ -250,7 +252,7 @@ impl Part {
         let is_unexplained = |it: &TestResult| it.message.is_empty() && !it.grading.is_mark;
         for test in reading.tests.iter_mut().filter(|it| it.outcome == Outcome::Failed && is_unexplained(it))
         {
-            ending.unquoted_output().trim().clone_into(&mut test.message);
+            test.message = crash.clone().unwrap_or_else(|| ending.unquoted_output().trim().to_owned());
         }
         reading.tests.iter_mut().for_each(|test| go::remove_marks(&mut test.message));
         if reading.tests.is_empty() && !reading.has_ended {
@@ -483,3 +485,4 @@ fn explain_silence(part: &Part, reading: &Reading, suite: &Suite) -> String {
 
 /// The exit status of pytest and unittest if they find nothing to run.
 const NO_TESTS: i32 = 5;
+const GO_CRASH_STATUS: i32 = 2;

@@ -133,6 +133,16 @@ impl TestResult {
             listings: Vec::new(),
         }
     }
+
+    /// The line of its message that says why its program has crashed, if it has.
+    pub fn crash(&self) -> Option<&str> {
+        self.message.lines().find(|line| crate::go_crash::is_first_line(line))
+    }
+
+    /// The one line of its message that says the most.
+    pub fn headline(&self) -> &str {
+        self.crash().or(self.message.lines().next_back()).unwrap_or_default()
+    }
 }
 
 impl Grading {
@@ -238,8 +248,10 @@ impl Reading {
         }
     }
 
-    pub(crate) fn fail_unfinished(&mut self, ending: &Ending) {
-        let (how, waits, output) = (&ending.how, self.describe_waits(ending), ending.unquoted_output());
+    /// A `crash` says more than the last lines of output.
+    pub(crate) fn fail_unfinished(&mut self, ending: &Ending, crash: Option<&str>) {
+        let (how, waits) = (&ending.how, self.describe_waits(ending));
+        let output = crash.map_or_else(|| ending.unquoted_output(), |text| format!("\n{text}"));
         for name in self.unfinished.iter().cloned() {
             let message = format!("The suite gave {how}, so the test did not finish.{waits}{output}");
             self.tests.push(TestResult::new(name, Outcome::Failed, message));

@@ -43,6 +43,7 @@ pub enum DifferenceKind {
 /// A time in which a test has run without a pause.
 pub struct Stretch<'a> {
     pub test: &'a str,
+    pub from: Time,
     pub length: Duration,
     pub has_ended: bool,
 }
@@ -121,7 +122,8 @@ impl Reading {
         let time = move |mark: Mark| time_of(mark).filter(|at| part.contains(at));
         self.spans.iter().filter_map(move |Span { test, from, to }| {
             let end = to.map_or(Some(*part.end()), &time)?;
-            Some(Stretch { test, length: end.since(time((*from)?)?), has_ended: to.is_some() })
+            let from = time((*from)?)?;
+            Some(Stretch { test, from, length: end.since(from), has_ended: to.is_some() })
         })
     }
 

@@ -12,13 +12,14 @@ use clap::Args;
 use clap::builder::ArgPredicate;
 use ovid_cluster::{Kind, NodeFiles, Room, SECONDS_MAX};
 use ovid_search::{
-    DebugArgs, Machine, Measured, Numbers, Reseed, RunHash, Seeds, Selection, Settings, Shard,
+    DebugArgs, LateLine, Machine, Measured, Numbers, Reseed, RunHash, Scope, Seeds, Selection, Settings, Shard,
 };
 use ovid_shell::{self as shell, quoted};
 
 use self::saved::SavedArgs;
 use crate::file::date;
 use crate::file::{Permissions, System, implied};
+use crate::run::machines;
 use crate::schedule::crash_point::CrashPoint;
 use crate::schedule::gap_faults::GapFault;
 
@@ -46,7 +47,8 @@ pub struct SystemArgs {
     /// The first seed [default: 1]
     #[arg(long, group = "one_run")]
     pub(crate) seed: Option<u64>,
-    /// End with the first seed that finishes after this much real time, in seconds
+    /// End with the first run that finishes after this much real time, in seconds. A suite spends what its seeds
+    /// leave on threads that are late at one line
     #[arg(long, value_name = "SECONDS")]
     pub(crate) budget: Option<u32>,
     /// How long faults are injected, in virtual seconds [default: as in the file]
@@ -155,6 +157,10 @@ pub struct SystemArgs {
     #[arg(long, value_name = "NUMBERS")]
     #[arg(help_heading = "Flags that a failure prints")]
     pub(crate) only_faults: Option<Numbers>,
+    /// Hold threads only at this line, for up to so many seconds, such as raft.go:123,for=2,try=7
+    #[arg(long, value_name = "LINE", requires = "seed", conflicts_with = "seeds")]
+    #[arg(help_heading = "Flags that a failure prints")]
+    pub(crate) late_line: Option<LateLine>,
     /// Hold threads between their system calls only this many times, or never with 0
     #[arg(long, value_name = "COUNT")]
     #[arg(help_heading = "Flags that a failure prints")]
@@ -308,6 +314,11 @@ impl SystemArgs {
             && self.only_faults.is_none()
             && !self.syscall_log
             && !GapFault::all(&system).is_empty();
+        system.tries_lines = self.seed_count() > 1
+            && machines::scope(&system) == Scope::Suite
+            && self.holds.is_none()
+            && system.has_default_holds()
+            && !self.syscall_log;
         if !self.lab_files.is_empty() {
             system.test.watch_imports(&self.lab_files);
         }
@@ -335,6 +346,7 @@ impl SystemArgs {
                 faults: self.only_faults.clone(),
                 tests: Vec::new(),
             },
+            late_line: self.late_line.clone(),
             holds: self.holds,
             hold_point: self.hold_point,
             machine: self.machine.unwrap_or_default(),

@@ -1,12 +1,13 @@
 //! What `ovid test` does, from its flags to its exit status.
 //!
-//! It prepares the [`folders`] and takes the [`container_count`], runs the saved failures and the seeds, and
+//! It prepares the [`folders`] and takes the [`container_count`], runs the saved failures and the [`seeds`], and
 //! judges a suite's [`flakiness`]. With a flag for [`debugging`], a person visits one run instead.
 
 mod container_count;
 mod debugging;
 mod flakiness;
 mod folders;
+mod seeds;
 
 use std::hash::{Hash as _, Hasher as _};
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use anyhow::{Context as _, ensure};
 use ovid_checkers::history::Validity;
 use ovid_engine::FixedHasher;
 use ovid_images::image;
-use ovid_search::{Found, Reached, Scratch, Shard, digest_of_files, real_now};
+use ovid_search::{Reached, Scratch, Shard, digest_of_files};
 use ovid_shell::parent;
 use ovid_suites::Catalog;
 
@@ -33,8 +34,9 @@ use crate::run::evidence::Shortfall;
 use crate::run::replay;
 use crate::run::{Recording, Session};
 use crate::schedule::{Case, exact};
+use crate::search::late_lines::LateLines;
 use crate::search::saved;
-use crate::search::sweep::{BetweenSeeds, Tally};
+use crate::search::sweep::Tally;
 
 /// `files` are the embedded files with their paths in the repository.
 pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCode> {
@@ -143,8 +145,9 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     let (checks, recurrence) = saved::check_all(args, session)?;
     let (mut summaries, mut runs, mut remarks) = (Vec::new(), None, Vec::new());
     let (mut reached, mut tally) = (Reached::default(), Tally::default());
+    let mut lines = LateLines::new(session, seeds.first, seeds.shard);
     if !args.saved.replaces_seeds()
-        && recurrence.as_ref().is_none_or(|it| continues_after(session, args, &it.run))
+        && recurrence.as_ref().is_none_or(|it| seeds::continues_after(session, args, &it.run))
     {
         let (all, recording, repeated) = if args.seed_count() == 1 {
             let (recording, repeated) = run_one(args, session, &mut remarks)?;
@@ -154,7 +157,7 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
             (vec![summarise(&recording)], recording, repeated)
         } else {
             let found;
-            (found, tally) = search(args, session, summarise)?;
+            (found, tally) = seeds::search(args, session, &mut lines, summarise)?;
             reached = found.reached;
             (found.summaries, found.shown, found.repeated)
         };
@@ -166,17 +169,23 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         .map(|it| &it.run)
         .or(runs.as_ref().map(|it| &it.0))
         .and_then(Recording::case_with_breakpoint);
+    flakiness::limit_hangs(session, &summaries, &lines);
     let (steady, ranking) = match &mut runs {
         Some(shown) => flakiness::judge(args, session, shown, &mut summaries)?,
         None => Default::default(),
     };
     let has_failed =
         |run: &Recording| run.validity == Validity::Invalid || run.evidence.linux_differs.is_some();
+    let (late_lines, confirmed) = lines.conclude(args)?;
+    let mut rate = None;
+    if let Some(confirmed) = confirmed.filter(|_| !runs.as_ref().is_some_and(|(run, _)| has_failed(run))) {
+        (runs, rate) = (Some((confirmed.run, confirmed.repeated)), Some(confirmed.rate));
+    }
     if let Some((recording, repeated)) = runs.as_mut().filter(|(run, _)| has_failed(run)) {
         if steady.explains(&recording.evidence) {
             remarks.push(NOT_FLAKY.to_owned());
         } else {
-            let rate = rate_of(recording, &summaries);
+            let rate = rate.unwrap_or_else(|| rate_of(recording, &summaries));
             remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), rate, &checks)?);
         }
     } else if let Some(saved::Recurrence { mut run, mut repeated, remark }) = recurrence {
@@ -187,7 +196,7 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         runs = Some((run, repeated));
     }
     let mut outcome = Outcome::new(args, system, plan(args, session), summaries, checks, tally);
-    (outcome.steady, outcome.ranking) = (steady, ranking);
+    (outcome.steady, outcome.ranking, outcome.late_lines) = (steady, ranking, late_lines);
     outcome.coverage = Reach::new(&reached, seeds.first, parent(&args.file), args.coverage.is_some());
     if let Some((recording, repeated)) = &runs
         && (args.seed_count() == 1 || args.syscall_log || recording.validity != Validity::Valid)
@@ -204,46 +213,6 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
 fn rate_of(failed: &Recording, summaries: &[Summary]) -> saved::Rate {
     let failures = summaries.iter().filter(|it| it.symptom.is_some() && it.symptom == failed.symptom).count();
     saved::Rate { failures: failures.max(1) as u64, runs: summaries.len() as u64 }
-}
-
-/// Runs the seeds, and the sweep between them.
-fn search(
-    args: &SystemArgs,
-    session: &Session<'_>,
-    summarise: impl Fn(&Recording) -> Summary + Sync,
-) -> anyhow::Result<(Found<Summary, Recording>, Tally)> {
-    let seeds = args.search();
-    let mut between = BetweenSeeds::new(session, seeds.first, seeds.shard, args.crash_points);
-    let mut resume = |passed: &mut [Summary], deadline| {
-        let before = between.sweep.runs;
-        let failure =
-            between.resume(passed.iter_mut().filter_map(|it| it.passed.take()).collect(), deadline)?;
-        if let Some(last) = passed.last_mut() {
-            last.evidence.crash_points_tried += between.sweep.runs - before;
-        }
-        Ok(failure)
-    };
-    let sweep = session.subject.is_swept.then_some(&mut resume as _);
-    let began = real_now();
-    let mut found = session.search(&seeds, &summarise, |run| continues_after(session, args, run), sweep)?;
-    if args.fail_fast
-        && let Some(rest) = seeds.after(found.summaries.len(), real_now().duration_since(began))
-        && flakiness::is_last_excused(args, session, &found.summaries)?
-    {
-        let later = session.search(&rest, &summarise, |_| true, None)?;
-        found.summaries.extend(later.summaries);
-    }
-    Ok((found, between.sweep.tally()))
-}
-
-/// Whether more seeds follow a failure. Only they can show how often a test fails, and whether others do.
-fn continues_after(session: &Session<'_>, args: &SystemArgs, run: &Recording) -> bool {
-    let has_tests = !run.evidence.tests.is_empty()
-        || session.subject.test.suite.as_ref().is_some_and(|it| !it.is_implied);
-    // A refused call leaves a failure inconclusive, but the other tests still get their rates.
-    let has_failed = run.validity == Validity::Invalid
-        || run.is_complete && run.evidence.failed_tests().any(|test| test.refusal.is_some());
-    has_failed && has_tests && !args.fail_fast && !session.is_stopped()
 }
 
 /// The one case that the flags name. For a saved failure without `--attempt`, that takes a search.

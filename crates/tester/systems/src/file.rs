@@ -83,6 +83,8 @@ pub(crate) struct System {
     pub(crate) hang_limits: OnceLock<HangLimits>,
     /// Whether the runs of a search list their gaps, for a [sweep](crate::search::sweep).
     pub(crate) is_swept: bool,
+    /// Whether a search tries [late lines](crate::search::late_lines).
+    pub(crate) tries_lines: bool,
     /// A hash of the file.
     pub(crate) digest: u64,
     /// For all that is printed or written about it. See [`crate::args::secrets`].
@@ -165,7 +167,12 @@ impl System {
 
     /// Whether threads of a plain suite stall in this seed. Those with collisions are others.
     pub(crate) fn may_stall(&self, seed: u64) -> bool {
-        self.longest_hold.is_none() && seed % 4 == 3
+        self.has_default_holds() && seed % 4 == 3
+    }
+
+    /// A file that limits the length of holds gets no longer ones.
+    pub(crate) fn has_default_holds(&self) -> bool {
+        self.longest_hold.is_none()
     }
 
     /// The containers of a suite without a file are a part of that suite, unless they get faults.
@@ -275,6 +282,7 @@ impl System {
             needs_tracking: AtomicBool::new(false),
             hang_limits: OnceLock::new(),
             is_swept: false,
+            tries_lines: false,
             redaction: Redaction::default(),
         };
         system.check_faults(&top).map(|()| system.with_faults_during_suites(&top))

@@ -39,6 +39,7 @@ use crate::explanation::ranking::Ranking;
 use crate::file::System;
 use crate::run::Recording;
 use crate::run::evidence::{Evidence, Shortfall};
+use crate::search::late_lines::{self, Offer};
 use crate::search::saved::Check;
 use crate::search::sweep::{PassedRun, Tally};
 
@@ -60,6 +61,8 @@ pub(crate) struct Outcome {
     pub(crate) ranking: Ranking,
     #[serde(default, skip_serializing_if = "Tally::is_empty")]
     sweep: Tally,
+    #[serde(default, skip_serializing_if = "late_lines::Tally::is_empty")]
+    pub(crate) late_lines: late_lines::Tally,
     pub(crate) shown: Option<Shown>,
     #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
     images: SortedMap<String, Digests>,
@@ -112,6 +115,9 @@ pub(crate) struct Summary {
     /// Until the sweep has taken it.
     #[serde(skip)]
     pub(crate) passed: Option<PassedRun>,
+    /// Until the search of late lines has taken it.
+    #[serde(skip)]
+    pub(crate) offer: Option<Offer>,
     /// Without its tests.
     #[serde(flatten)]
     pub(crate) evidence: Evidence,
@@ -119,7 +125,7 @@ pub(crate) struct Summary {
 
 impl Summary {
     pub(crate) fn of(args: &SystemArgs, system: &System, catalog: &Catalog, run: &Recording) -> Self {
-        let mut evidence = Evidence { gaps: Arc::default(), ..run.evidence.clone() };
+        let mut evidence = Evidence { gaps: Arc::default(), spans: Vec::new(), ..run.evidence.clone() };
         evidence.gap.take_if(|_| run.validity != Validity::Valid);
         let detail =
             Detail { messages: args.json.is_some() || args.junit.is_some(), order: args.json.is_some() };
@@ -140,6 +146,7 @@ impl Summary {
             symptom: run.symptom.clone(),
             tests,
             passed: (system.is_swept && has_passed).then(|| PassedRun::of(run)),
+            offer: Offer::of(system, run),
             evidence,
         }
     }
@@ -238,6 +245,7 @@ impl Outcome {
             steady: ConstantFailures::default(),
             ranking: Ranking::default(),
             sweep,
+            late_lines: late_lines::Tally::default(),
             shown: None,
             images: system.images.digests(),
             coverage: None,
@@ -277,10 +285,11 @@ impl Outcome {
             all.steady.merge(&shard.steady);
             all.ranking.merge(shard.ranking);
             all.sweep.merge(shard.sweep);
+            all.late_lines.merge(shard.late_lines);
             all.summaries.extend(shard.summaries);
             let rank = |shown: &Shown| {
                 let is_failure = |it: &Summary| it.seed == shown.seed && it.valid == Validity::Invalid;
-                (!all.summaries.iter().any(is_failure), shown.seed)
+                (!all.summaries.iter().any(is_failure), shown.findings.is_empty(), shown.seed)
             };
             all.shown = all.shown.take().into_iter().chain(shard.shown).min_by_key(rank);
         }
@@ -309,7 +318,7 @@ impl Outcome {
         let all =
             || self.summaries.iter().map(|it| it.valid).chain(self.saved.iter().filter_map(Check::validity));
         let has = |validity| all().any(|other| other == validity);
-        if has(Validity::Invalid) {
+        if has(Validity::Invalid) || self.late_lines.has_failed() {
             Validity::Invalid
         } else if has(Validity::Unknown) || !has(Validity::Valid) || !self.gaps().is_empty() {
             Validity::Unknown
@@ -361,7 +370,13 @@ impl Outcome {
             replay: it.replay.as_deref(),
             tests: it.tests.shared(),
         });
-        let mut tests = totals::totals(samples, &self.plan.tests, |name| Some(&self.ranking.get(name)?.rank));
+        let samples = samples.chain(self.late_lines.samples(self.plan.first_seed));
+        // No rank of a seed's failure excuses that of a try.
+        let rank_of = |name: &str| {
+            let rank = &self.ranking.get(name)?.rank;
+            (rank.likelihood.fails_run() || !self.late_lines.blames(name)).then_some(rank)
+        };
+        let mut tests = totals::totals(samples, &self.plan.tests, rank_of);
         let passing = self.steady.passing_on_linux();
         for test in tests.iter_mut().filter(|it| it.verdict == Verdict::Failed) {
             if passing.contains(test.name.as_str()) {

@@ -255,6 +255,7 @@ impl TestArgs {
             },
             holds: stepping.holds,
             hold_point: stepping.hold_point,
+            late_line: None,
             machine: ovid_search::Machine::default(),
             shrink_limit: Duration::from_secs(shrink_limit_s.into()),
             logs_calls: stepping.syscall_log,

@@ -8,6 +8,7 @@ use ovid_engine::{Engine, Frame, Hold, Preemption, Sighting, Strategy};
 
 use super::{Recording, Symptom};
 use crate::case::Case;
+use crate::late_line::LateLine;
 use crate::reseed::Reseeded;
 
 #[derive(Clone, Default)]
@@ -56,7 +57,8 @@ impl Threads {
         self.holds.last().map_or(0, |(.., hold)| hold.number)
     }
 
-    pub(crate) fn last_hold(&self) -> Option<(u32, &Hold)> {
+    /// With its host.
+    pub fn last_hold(&self) -> Option<(u32, &Hold)> {
         self.holds.last().map(|(host, _, hold)| (*host, hold))
     }
 
@@ -64,7 +66,8 @@ impl Threads {
         self.holds.last().map(|(_, name, hold)| (name.as_str(), hold))
     }
 
-    pub(crate) fn trail(&self) -> &[Sighting] {
+    /// See [`Engine::trail`].
+    pub fn trail(&self) -> &[Sighting] {
         &self.trail
     }
 
@@ -81,10 +84,11 @@ impl<F> Case<F> {
 
     /// `None` if the case has no holds.
     pub fn preemption(&self, longest: Duration) -> Option<Preemption> {
-        let count_max = self.holds.unwrap_or(u64::MAX);
+        let count_max = self.holds.or(self.late_line.as_ref().map(LateLine::holds_max)).unwrap_or(u64::MAX);
         let mut preemption = Preemption::new(self.seed_of_holds().unwrap_or(self.seed), longest, count_max);
         (preemption.point, preemption.takes_stacks) = (self.hold_point, self.takes_stacks);
-        if count_max == 0 {
+        preemption.lateness = self.late_line.as_ref().map(LateLine::lateness);
+        if count_max == 0 || self.late_line.is_some() {
             // The others would still give the threads priorities.
             preemption.strategy = Strategy::Delays;
         }

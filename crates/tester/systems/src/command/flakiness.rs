@@ -11,6 +11,7 @@ use crate::explanation::ranking::Ranking;
 use crate::reports::Summary;
 use crate::run::machines;
 use crate::run::{Recording, Session};
+use crate::search::late_lines::LateLines;
 
 /// A run and its rerun.
 pub(crate) type Runs = (Recording, Option<Recording>);
@@ -26,7 +27,6 @@ pub(crate) fn judge(
     if args.for_grader || !shown.0.is_complete || session.is_stopped() {
         return Ok(Default::default());
     }
-    limit_hangs(session, summaries);
     let steady = find_steady(args, session, &mut shown.0, summaries)?;
     let ranking = rank(args, session, summaries, &steady)?;
     for summary in summaries.iter_mut().filter(|it| it.is_excused(&ranking)) {
@@ -58,9 +58,9 @@ pub(crate) fn is_last_excused(
     Ok(summaries.last().is_some_and(|last| last.is_excused(&ranking)))
 }
 
-/// Call this once, when the seeds are over.
-fn limit_hangs(session: &Session<'_>, summaries: &[Summary]) {
-    let durations: Vec<_> = summaries.iter().map(|it| &it.evidence.durations).collect();
+/// Call this once, when the seeds and the tries are over.
+pub(crate) fn limit_hangs(session: &Session<'_>, summaries: &[Summary], lines: &LateLines<'_>) {
+    let durations: Vec<_> = summaries.iter().map(|it| &it.evidence.durations).chain(lines.durations()).collect();
     let has_passed = |test: &str| {
         let mut results = summaries.iter().flat_map(|it| it.tests.shared());
         results.any(|it| it.name == test && it.outcome == Outcome::Passed)

@@ -21,6 +21,7 @@ impl Outcome {
             self.property_table(),
             self.failed_tries(),
             self.crashes(),
+            self.late_lines.table(),
             totals::table(tests),
             self.tests_not_run(),
             self.steady.table(self.summaries.len()),
@@ -213,6 +214,7 @@ impl Outcome {
         );
         rows.extend((!self.sweep.is_empty()).then(|| ("gaps between calls tried", self.sweep.summary())));
         rows.extend(self.sweep.summary_of_overlapping().map(|text| ("gaps tried during a fault", text)));
+        rows.extend((!self.late_lines.is_empty()).then(|| ("lines tried with a late thread", self.late_lines.summary())));
         let restarts = all().map(|it| it.restarts).sum::<usize>();
         rows.extend((restarts > 0).then(|| ("restarts after an exit", restarts.to_string())));
         let allowed = all().map(|it| it.allowed_failures).sum::<usize>();

@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::num::NonZeroUsize;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,7 @@ pub(crate) struct TestLog {
     /// The host, the place and the start of the part of the suite that runs, if it counts.
     pub(crate) running_part: Option<(u32, usize, Time)>,
     pub(crate) durations: Durations,
+    pub(crate) spans: Vec<(String, RangeInclusive<Time>)>,
     /// Whether the run is to be saved at a later time.
     pub(crate) awaits_snapshot: bool,
     /// See [`Recording::is_partial`](ovid_search::Recording::is_partial).
@@ -52,7 +54,7 @@ pub(crate) struct TestLog {
     pub(crate) unavailable: usize,
     pub(crate) failed_tries: Vec<FailedTries>,
     pub(crate) answers: Answers,
-    /// The work of the run up to its latest crash point.
+    /// The work of the run up to its latest crash point, or up to the snapshot of its excerpt.
     pub(crate) work_at_point: Option<Duration>,
 }
 
@@ -86,6 +88,9 @@ pub(crate) struct Evidence {
     pub(crate) tests: Vec<TestResult>,
     #[serde(skip)]
     pub(crate) durations: Durations,
+    /// When each test has run, in the order of their starts. Only a search with late lines needs them.
+    #[serde(skip)]
+    pub(crate) spans: Vec<(String, RangeInclusive<Time>)>,
     /// Whether the suite may have more tests than it has reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_lack_tests: bool,
@@ -347,6 +352,8 @@ impl Evidence {
         self.notes.extend(log.suite.notes.iter().cloned());
         self.may_lack_tests = log.suite.may_lack_tests;
         self.durations = std::mem::take(&mut log.durations);
+        self.spans = std::mem::take(&mut log.spans);
+        self.spans.sort_by_key(|(_, during)| *during.start());
         self.has_suite_trouble = log.has_suite_trouble;
         (self.is_shuffled, self.has_run_others) = (log.suite.is_shuffled, log.suite.has_run_others);
         self.not_run = NonZeroUsize::new(log.suite.not_run);

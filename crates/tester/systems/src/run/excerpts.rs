@@ -1,6 +1,6 @@
 //! Runs only the [`Excerpt`](ovid_search::Excerpt) of a plain suite that an experiment on holds needs.
 //!
-//! Such experiments differ only in their last holds. The engine learns of those just before they matter, and
+//! Such experiments differ only in their last holds, or in their late lines. The engine learns of those just before they matter, and
 //! is saved there, so the journal lets the next experiment continue from that snapshot. The run ends when the
 //! test in question has its result.
 
@@ -19,9 +19,12 @@ pub(super) fn common_start(excerpt: &Excerpt, own: Preemption) -> Option<(Time, 
     if let Some(point) = own.point {
         return Some((Time::from_nanos(point.effective_from_ns()), common));
     }
-    let (_, at) = excerpt.unlimited_until.filter(|&(count, _)| count <= own.count_max)?;
-    common.count_max = u64::MAX;
-    Some((at, common))
+    if let Some((_, at)) = excerpt.unlimited_until.filter(|&(count, _)| count <= own.count_max) {
+        common.count_max = u64::MAX;
+        return Some((at, common));
+    }
+    (common.lateness, common.count_max) = (None, 0);
+    Some((Time::from_nanos(own.lateness?.effective_from_ns()), common))
 }
 
 impl Tester<'_> {
@@ -38,6 +41,7 @@ impl Tester<'_> {
             if let Err(error) = engine.save() {
                 log::debug!("systems: cannot save the suite why={error}");
             }
+            self.log().work_at_point = Some(engine.call((), |engine| ovid_search::work_of(engine)));
             engine.call(preemption, move |engine| engine.amend_preemption(preemption));
             self.log().awaits_snapshot = false;
         }

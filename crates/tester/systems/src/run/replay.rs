@@ -23,6 +23,11 @@ pub(crate) fn of(args: &SystemArgs, system: &System, recording: &Recording) -> S
     words.join(" ")
 }
 
+/// The whole command, for a case of which only an excerpt has run.
+pub(crate) fn without_hash(args: &SystemArgs, system: &System, case: &Case) -> String {
+    command(args, system, case) + &args.command_line().map_or_default(|line| format!(" -- {line}"))
+}
+
 /// The command up to its hash.
 pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String {
     let mut words = vec!["ovid test".to_owned()];
@@ -64,6 +69,7 @@ fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str
     let flags = [
         ("--reseed", case.reseed.map(|it| it.to_string())),
         ("--only-faults", case.selection.faults.as_ref().map(ToString::to_string)),
+        ("--late-line", case.late_line.as_ref().map(|it| word(&it.to_string()))),
         ("--holds", case.holds.map(|it| it.to_string())),
         ("--machine", (!machine.is_empty()).then(|| machine.to_string())),
         ("--hold-point", case.hold_point.map(|it| it.to_string())),

@@ -108,6 +108,7 @@ fn restore_or_create<'a>(system: &'a System, trial: &Trial<'_>, start: Start) ->
 fn is_start_needed_again(system: &System, case: &Case) -> bool {
     let seeds = starts::seeds_of_start(system, case.seed);
     let is_variation = case.schedule.attempt.is_some()
+        || case.late_line.is_some()
         || case.schedule.has_gaps()
         || case.schedule.probes.is_some()
         || case.selection.requests.is_some()

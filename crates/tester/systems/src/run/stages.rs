@@ -343,8 +343,8 @@ impl<'a> Stages<'a> {
 
     /// Goroutines that a test leaves behind only get a note, so one seed in ten is enough.
     fn watch_goroutines(&self) {
-        let are_seeds_over = self.system.hang_limits.get().is_some();
-        if !are_seeds_over && (!self.is_one_of_many || self.case.seed % 10 == 1) {
+        let is_experiment = self.system.hang_limits.get().is_some() || self.excerpt.is_some();
+        if !is_experiment && (!self.is_one_of_many || self.case.seed % 10 == 1) {
             self.tester.cluster().engine.call((), Engine::watch_goroutines);
         }
     }
@@ -422,14 +422,14 @@ impl<'a> Stages<'a> {
 
     /// Adds what the sweep needs. `work` is that of the whole run.
     fn note_gaps(&self, evidence: &mut Evidence, seen: &Observations, work: Duration) {
+        let (log, is_saved) = (self.tester.log(), self.tester.cluster().engine.is_saved());
+        evidence.work_after_point =
+            if is_saved { work.saturating_sub(log.work_at_point.unwrap_or_default()) } else { work };
         let Some(survey) = self.tester.watchers().survey.take() else { return };
         evidence.gaps = survey.gaps.into();
-        let (log, is_saved) = (self.tester.log(), self.tester.cluster().engine.is_saved());
         // A fault for datagrams may have met none.
         let hits = seen.hits.iter().filter(|&&(number, _)| number == GAP_FAULT).count();
         evidence.crash_points_tried = if hits == self.case.schedule.gaps().count() { hits } else { 0 };
-        evidence.work_after_point =
-            if is_saved { work.saturating_sub(log.work_at_point.unwrap_or_default()) } else { work };
     }
 }
 

@@ -107,8 +107,11 @@ impl Tester<'_> {
 
     fn note_durations(&self, host: u32, began: Time, reading: &Reading) {
         let (part, cluster) = (began..=self.now(), self.cluster());
-        let stretches = reading.stretches(&part, |mark| time_of_mark(&cluster, host, mark));
-        self.log().durations.add(reading, stretches);
+        let stretches = || reading.stretches(&part, |mark| time_of_mark(&cluster, host, mark));
+        self.log().durations.add(reading, stretches());
+        if self.system.tries_lines {
+            self.log().spans.extend(stretches().map(|it| (it.test.to_owned(), it.from..=it.from + it.length)));
+        }
     }
 
     /// Finds out what may have made the tests of a part fail, which has just ended.

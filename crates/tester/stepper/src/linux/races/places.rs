@@ -4,7 +4,7 @@
 //! interpreter's own code says nothing about the program's, so its [`dispatch`] counts bytecodes instead, and
 //! [`python`] or [`hotspot`] says where they are from. Either way a place traps once, and is armed again
 //! later. The more often it is visited, the longer that takes, so rare paths get most of the holds. Only the
-//! places of a [`watch`] trap at every visit, and all places while they are [`traced`].
+//! places of a [`watch`] trap at every visit, and those that are [`traced`], such as the [`late_sites`].
 //!
 //! [`coverage`] reads the same programs, to find the lines that run.
 //!
@@ -18,6 +18,7 @@ mod executable;
 mod go;
 mod hotspot;
 mod instructions;
+mod late_sites;
 mod python;
 mod runtime;
 mod sources;
@@ -40,7 +41,7 @@ pub(crate) use self::runtime::polling_functions;
 use self::text::Change;
 use self::traced::Traced;
 use self::watch::Watch;
-use super::visits::{Interest, Provocation, Request, Trap};
+use super::visits::{Interest, Provocation, Request, Tracing, Trap};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
 use crate::linux::kernel::threads::ThreadTable;
@@ -159,15 +160,18 @@ impl Places {
         }
     }
 
-    /// Makes all places trap anew at so many visits. Places that do not exist yet are not traced.
-    pub(crate) fn set_traced(&mut self, tracee: Tracee, visits: u8) {
-        let are_traced = visits > 0;
+    /// Makes places trap anew. Places that do not exist yet are not traced.
+    pub(crate) fn set_traced(&mut self, tracee: Tracee, tracing: Option<Tracing>) {
+        let is_late = |tracing| matches!(tracing, Some(Tracing::Line { .. }));
+        let mut traced = tracing.map(Traced::new);
         match &mut self.kind {
-            Kind::Compiled(files) => files.iter().for_each(|it| it.set_traced(tracee, are_traced)),
-            Kind::Interpreted(counters) => counters.set_traced(tracee, are_traced),
+            Kind::Compiled(files) => files.iter_mut().for_each(|it| it.set_traced(tracee, traced.as_mut())),
+            // An interpreter shows no locks, and would have to find the line again.
+            Kind::Interpreted(_) if is_late(tracing) && is_late(self.traced.as_ref().map(|it| it.tracing)) => return,
+            Kind::Interpreted(counters) => counters.set_traced(tracee, traced.is_some()),
             _ => return,
         }
-        self.traced = are_traced.then(|| Traced::new(visits));
+        self.traced = traced;
     }
 
     pub(crate) fn are_traced(&self) -> bool {

@@ -10,15 +10,15 @@
 //! caller can [await](awaited) a hold, and time its next request or fault by it. When several threads
 //! get work in one step, they [`leapfrog`].
 //!
-//! Plain [`suites`] have further rules. After the last of these holds, the caller can place one of its own on
-//! a [`trail`].
+//! Plain [`suites`] have further rules. The caller can ask for [`lateness`] at one line instead of all these
+//! holds. After the last hold of either kind, it can place one of its own on a [`trail`].
 //!
 //! **Invariants.**
 //! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
 //!   with the interpreter's lock (the GIL), and gives that up only where the interpreter chooses to.
 //! - Places change only at moments that do not depend on the guest or on the real clock.
 //! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold. Only
-//!   suites get more.
+//!   suites and a late line get more.
 
 mod ambush;
 mod arming;
@@ -28,6 +28,7 @@ mod delays;
 mod description;
 mod focus;
 mod gil;
+mod lateness;
 mod leapfrog;
 mod pace;
 mod priorities;
@@ -346,7 +347,7 @@ impl Holds {
         let report = held.describe(threads, slot);
         log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
         self.ended.push(report);
-        self.note_release_in_trail(threads, slot);
+        self.note_release_in_trail(threads, slot, &held.visit);
         if held.kind == Kind::Leap {
             self.review_leap(threads, slot, &held);
         }
@@ -357,11 +358,12 @@ impl Holds {
         }
     }
 
-    /// `None` while no new hold may begin.
+    /// `None` while the seed may choose no new hold.
     fn longest_ns(&self) -> Option<u64> {
         let settings =
             self.settings.filter(|it| self.count < it.count_max && self.ended.len() < HOLDS_PER_STEP_MAX)?;
-        (!self.are_suspended).then_some(settings.longest.as_nanos().min(LONGEST_NS_MAX) as u64)
+        let may_hold = !self.are_suspended && settings.lateness.is_none();
+        may_hold.then_some(settings.longest.as_nanos().min(LONGEST_NS_MAX) as u64)
     }
 
     /// The time that a hold may take now. Half of the budget is reserved for rare places and events, of which

@@ -8,7 +8,7 @@
 use std::hash::{Hash as _, Hasher as _};
 use std::ops::Range;
 
-use crate::{FixedHasher, Notice, Strategy};
+use crate::{FixedHasher, Focus, Notice, Strategy};
 
 /// What the stepper must do for the places of a process, which cannot run it or reach the user themselves.
 pub(crate) enum Request {
@@ -28,6 +28,28 @@ pub(crate) struct Interest {
     /// many again once `second_start` of its functions have run.
     pub(crate) visits: u64,
     pub(super) second_start: u64,
+}
+
+/// The places that trap while the seed chooses no holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tracing {
+    /// All, each at so many visits.
+    All { visits: u8 },
+    /// Those of one line at every visit, and perhaps all locks at their first few.
+    Line { focus: Focus, has_locks: bool },
+}
+
+impl Tracing {
+    /// Of a trail. An interpreter finds a late line with as many, and so finds each line of a trail.
+    pub(super) const VISITS: u8 = 8;
+
+    pub(super) fn visits(self) -> u8 {
+        match self {
+            Self::All { visits } => visits,
+            Self::Line { has_locks: true, .. } => 2 * Self::VISITS,
+            Self::Line { .. } => Self::VISITS,
+        }
+    }
 }
 
 /// Why places on the paths that have run lately should trap at once.
@@ -76,7 +98,8 @@ pub(crate) struct Visit {
     pub(super) address: u64,
     /// Whether it counts as the program's own code. A library's gets fewer holds.
     pub(crate) is_own: bool,
-    /// Whether it is in an installed package of Python, which counts as own code for the schedule.
+    /// Whether it is in an installed package of Python, which counts as own code for the schedule. While places
+    /// are traced, so is compiled code that the author has not written.
     pub(crate) is_in_package: bool,
     /// 0 for a rare place. It grows with the square root of the earlier visits.
     pub(super) familiarity: u64,
@@ -92,8 +115,9 @@ pub(crate) struct Visit {
     pub(super) gil: Range<u64>,
     /// How often the thread has woken another one since it was at the place.
     pub(crate) wakes: u8,
-    /// On a trail, the address of the goroutine.
+    /// While places are traced, the address of the goroutine, and that of the lock that it is about to take.
     pub(super) goroutine: Option<u64>,
+    pub(super) lock: Option<u64>,
     /// The system call at whose entry the thread is, if it is at no place.
     pub(super) call: Option<i64>,
 }
@@ -102,6 +126,11 @@ impl Visit {
     /// Whether the place is in the program's own code, and has hardly ever been reached.
     pub(super) fn is_rare(&self) -> bool {
         self.is_own && self.familiarity == 0
+    }
+
+    /// See [`Sighting::actor`](crate::Sighting::actor).
+    pub(super) fn actor(&self, thread_id: i32) -> u64 {
+        self.goroutine.unwrap_or(thread_id.unsigned_abs().into())
     }
 
     /// Names the instruction wherever its file is loaded.

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
 use ovid_cluster::{Kind, SECONDS_MAX};
 use ovid_engine::{Focus, Strategy};
-use ovid_search::{Reseed, Reseeded, Selection};
+use ovid_search::{LateLine, Reseed, Reseeded, Selection};
 
 use super::failure::{Failure, SavedFault};
 use super::rounds::{Rounds, Timing};
@@ -42,7 +43,11 @@ impl Style {
 
 /// Whether an attempt is so close to the saved run that its failure says little about an edited program.
 pub(super) fn is_near_replay(failure: &Failure, number: u64) -> bool {
-    if failure.has_triggers() { Style::of(number) == Style::Faithful } else { number % 8 == 2 }
+    match failure.has_triggers() {
+        _ if failure.case.late_line.is_some() => false,
+        true => Style::of(number) == Style::Faithful,
+        false => number % 8 == 2,
+    }
 }
 
 pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Case {
@@ -53,6 +58,9 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
     if number == 0 {
         let holds = saved.holds.into_iter().chain(base.holds).min();
         return Case { holds, time_limit_s: saved_s, ..saved.clone() };
+    }
+    if let Some(late) = &saved.late_line {
+        return late_case(failure, late, number, Case { time_limit_s: saved_s, ..base });
     }
     let (style, turn) = (Style::of(number), (number - 1) / 4);
     let rng = &mut Rng::new(ovid_engine::hash(&(saved.seed, number)));
@@ -113,10 +121,32 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
         },
         holds: saved.holds.filter(|&count| count == 0 && failure.hold.is_none()).or(base.holds),
         machine: base.machine.or(saved.machine),
+        late_line: None,
         hold_point: None,
         takes_stacks: false,
         reseed: Some(Reseed { choices: Reseeded::Holds, seed: second_seed }),
         schedule: Schedule { entries, probes: None, attempt: Some(Arc::new(attempt)) },
+    }
+}
+
+/// Another try of the late line, wherever edits have moved it. Every other brief one holds the first visits.
+fn late_case(failure: &Failure, late: &LateLine, number: u64, base: Case) -> Case {
+    let saved = &failure.case;
+    let late = LateLine {
+        line: failure.hold.as_ref().and_then(SavedHold::line_today).unwrap_or_else(|| late.line.clone()),
+        longest: late.longest,
+        from: Time::ZERO,
+        variant: if late.is_brief() && number % 2 == 1 { 0 } else { number },
+    };
+    let (path, strategy) = (failure.path.clone(), Strategy::Delays);
+    let attempt = Attempt { path, number, base: base.clone(), ends_early: false, strategy, focus: None };
+    Case {
+        seed: saved.seed.wrapping_add(number),
+        selection: saved.selection.clone(),
+        late_line: Some(late),
+        machine: base.machine.or(saved.machine),
+        schedule: Schedule { attempt: Some(Arc::new(attempt)), ..Schedule::default() },
+        ..base
     }
 }
 

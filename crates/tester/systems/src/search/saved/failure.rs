@@ -91,6 +91,9 @@ impl Failure {
                 trigger: trigger(onset, unshrunk),
             }
         });
+        // All holds of a late line have the same place.
+        let late_hold = run.threads.holds().next().filter(|_| run.case.late_line.is_some());
+        let hold = late_hold.or(run.selected_hold());
         Self {
             path: PathBuf::new(),
             owner: Owner::of(args).redacted(system),
@@ -100,7 +103,7 @@ impl Failure {
             case: Case { machine: machines::of(system, &run.case), ..run.case.clone() },
             hash: crate::run::replay::hash_of(system, run).portable(),
             faults: numbered(skews.chain(others).collect()),
-            hold: run.selected_hold().map(|hold| SavedHold::at(system, &hold.place)),
+            hold: hold.map(|hold| SavedHold::at(system, &hold.place)),
             sequel: Vec::new(),
             attempts: ATTEMPTS,
             seeds: 0,

@@ -39,8 +39,9 @@ pub(super) fn write(
     // A file has the lowest version that has its keys, so that colleagues with an earlier ovid can read it.
     let is_swept = failure.case.schedule.has_gaps() || failure.faults.iter().any(|it| it.fault.withheld > 0);
     let has_machine = failure.case.machine != Machine::first();
-    let is_latest = has_machine || failure.case.hold_point.is_some();
-    let versions = [(4, is_latest), (3, is_swept || failure.seeds > 0), (2, !failure.sequel.is_empty())];
+    let versions = [
+        (5, failure.case.late_line.is_some()),
+        (4, has_machine || failure.case.hold_point.is_some()), (3, is_swept || failure.seeds > 0), (2, !failure.sequel.is_empty())];
     let version = versions.into_iter().find(|&(_, is_needed)| is_needed).map_or(1, |(version, _)| version);
     let mut lines = vec![HEADER.to_owned()];
     if let Some(cause) = cause {
@@ -67,7 +68,7 @@ pub(super) fn write(
             lines.push(format!("lines = {}", list(saved.lines.iter().map(|line| string(line)))));
         }
     }
-    let Case { seed, time_limit_s, selection, holds, hold_point, schedule, .. } = &failure.case;
+    let Case { seed, time_limit_s, selection, late_line, holds, hold_point, schedule, .. } = &failure.case;
     // TOML's integers have 63 bits.
     let seed = if i64::try_from(*seed).is_ok() { seed.to_string() } else { format!("\"{seed}\"") };
     lines.push(format!("\n[run]\nseed = {seed}\ntime-limit = {time_limit_s}"));
@@ -75,6 +76,8 @@ pub(super) fn write(
     lines.extend(schedule.has_gaps().then(|| format!("crash-point = {points}")));
     lines.extend(selection.faults.iter().map(|numbers| format!("only-faults = \"{numbers}\"")));
     lines.extend(selection.requests.iter().map(|numbers| format!("only-requests = \"{numbers}\"")));
+    lines.extend(late_line.iter().map(|late| format!("late-line = {}", string(&late.to_string()))));
+    lines.extend((late_line.is_some() && !selection.tests.is_empty()).then(|| "alone = true".to_owned()));
     lines.extend(holds.map(|count| format!("holds = {count}")));
     lines.extend(has_machine.then(|| format!("machine = \"{}\"", failure.case.machine)));
     lines.extend(hold_point.map(|point| format!("hold-point = \"{point}\"")));
@@ -114,14 +117,20 @@ pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failur
     let points: Vec<CrashPoint> = items(&run, "crash-point").map(parsed).collect::<Result<_, _>>()?;
     // The system may have lost a fault that the saved ones do not include.
     let entries = points.iter().filter_map(|point| point.entry(system)).collect();
+    let mut tests = Vec::new();
+    if flag(&run, "alone")? {
+        let item = required(&top, "test")?;
+        tests.push(system.redaction.restore(item.text()?).map_err(|error| item.mistake(error.to_string()))?);
+    }
     let case = Case {
         seed: parsed(required(&run, "seed")?)?,
         time_limit_s: required(&run, "time-limit")?.integer(0..=SECONDS_MAX)?,
         selection: Selection {
             requests: optional(&run, "only-requests")?,
             faults: optional(&run, "only-faults")?,
-            tests: Vec::new(),
+            tests,
         },
+        late_line: optional(&run, "late-line")?,
         holds: optional(&run, "holds")?,
         hold_point: optional(&run, "hold-point")?,
         takes_stacks: false,
@@ -321,7 +330,7 @@ fn list(values: impl IntoIterator<Item: Display>) -> String {
     format!("[{}]", values.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", "))
 }
 
-const VERSION: u64 = 4;
+const VERSION: u64 = 5;
 const SEEDS_OF_WEAK: u64 = 100;
 const HEADER: &str =
     "# A failure that `ovid test` has found, and runs before its seeds. Keep it in version control.";
@@ -341,12 +350,14 @@ const KEYS: [&str; 13] = [
     "run",
 ];
 const LINE_KEYS: [&str; 2] = ["place", "lines"];
-const RUN_KEYS: [&str; 9] = [
+const RUN_KEYS: [&str; 11] = [
     "seed",
     "time-limit",
     "crash-point",
     "only-faults",
     "only-requests",
+    "late-line",
+    "alone",
     "holds",
     "hold-point",
     "machine",

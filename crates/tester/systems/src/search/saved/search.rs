@@ -128,7 +128,10 @@ pub(super) fn refine(session: &Session<'_>, mut failure: Failure, rate: Rate) ->
     let least = if is_certain { CERTAIN_ATTEMPTS } else { ATTEMPTS };
     failure.attempts =
         Rate { failures: failures.max(1), runs: runs.max(1) }.runs_to_confirm(5 * ATTEMPTS).max(least);
-    if failures == 0 && !is_swept_again(session, &failure)? {
+    if failures == 0 && failure.case.late_line.is_some() {
+        // No seed has found it, and `rate` is that of the line's tries.
+        failure.attempts = Rate { runs: rate.runs + runs, ..rate }.runs_to_confirm(ATTEMPTS_MAX).max(least);
+    } else if failures == 0 && !is_swept_again(session, &failure)? {
         failure.seeds = rate.runs_to_confirm(ATTEMPTS_MAX);
     }
     Ok(failure)
@@ -225,6 +228,8 @@ fn judge(session: &Session<'_>, failure: &Failure, run: &Recording) -> Verdict {
     match run.symptom {
         Some(_) if symptom_of(session.subject, run).as_ref() == Some(&failure.symptom) => Verdict::Recurred,
         Some(_) if may_lack_data(session, run) => Verdict::Void,
+        // Long holds make sound tests late.
+        Some(_) if run.case.late_line.as_ref().is_some_and(|it| !it.is_brief()) => Verdict::Void,
         Some(_) => Verdict::FailedOtherwise,
         None if !run.is_complete || !evidence.has_started || run.is_aborted() => Verdict::Unfinished,
         None if run.validity != Validity::Valid || evidence.gap.is_some() => Verdict::Void,

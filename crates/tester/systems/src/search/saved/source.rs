@@ -64,6 +64,11 @@ impl SavedHold {
         matches!(self.state, State::Intact).then(|| (SourceLine::of(&self.place).file, self.line))
     }
 
+    /// Such as `server.go:23`, if its place has a line.
+    pub(super) fn line_today(&self) -> Option<String> {
+        (self.line > 0).then(|| format!("{}:{}", SourceLine::of(&self.place).file, self.line))
+    }
+
     pub(super) fn relocated(system: &System, place: &str, lines: &[String]) -> Self {
         // Version 0.6.0 has saved the lines as they were.
         let lines = lines.iter().map(|it| system.redaction.text(it).into_owned()).collect();

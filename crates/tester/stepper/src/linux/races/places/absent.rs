@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use libc::user_regs_struct;
 
-use super::visits::{Interest, Provocation, Request, Trap};
+use super::visits::{Interest, Provocation, Request, Tracing, Trap};
 use crate::host::tracee::Tracee;
 use crate::host::view::View;
 use crate::linux::kernel::language::Language;
@@ -57,7 +57,7 @@ impl Places {
 
     pub(crate) fn arm_focus(&mut self, _: Tracee, _: &Random) {}
 
-    pub(crate) fn set_traced(&mut self, _: Tracee, _: u8) {}
+    pub(crate) fn set_traced(&mut self, _: Tracee, _: Option<Tracing>) {}
 
     pub(crate) fn grant(&mut self, _: u64) {}
 

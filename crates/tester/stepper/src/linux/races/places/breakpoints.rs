@@ -11,10 +11,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use libc::user_regs_struct;
-use ovid_sorted::SortedSet;
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::executable::Mapped;
 use super::instructions::{Callee, Place};
+use super::late_sites::LateSites;
 use super::text::{Change, Site};
 use super::traced::Traced;
 use super::watch::Watch;
@@ -22,7 +23,7 @@ use super::zones::{Moment, Zones};
 use crate::Focus;
 use crate::host::tracee::Tracee;
 use crate::linux::kernel::arch;
-use crate::linux::races::visits::{Provocation, Trap, Visit};
+use crate::linux::races::visits::{Provocation, Tracing, Trap, Visit};
 use crate::shared::random::Random;
 
 #[derive(Clone)]
@@ -39,6 +40,8 @@ pub(super) struct Breakpoints {
     /// beside that of their zone.
     focused: Rc<[Place]>,
     spent: SortedSet<usize>,
+    /// Set while a line is late.
+    late: Option<Rc<LateSites>>,
 }
 
 impl Breakpoints {
@@ -57,7 +60,8 @@ impl Breakpoints {
         let unseen = (0..file.function_count()).map(|it| learned.contains(&it)).collect();
         let focused = focus.map_or_default(|it| file.places_in(it));
         let spent = (0..focused.len()).collect();
-        Self { code, learned, unseen, authored_discoveries: 0, other_discoveries: 0, zones, focused, spent }
+        let (authored_discoveries, other_discoveries) = (0, 0);
+        Self { code, learned, unseen, authored_discoveries, other_discoveries, zones, focused, spent, late: None }
     }
 
     pub(super) fn arm_focus(&mut self, tracee: Tracee, random: &Random) {
@@ -77,10 +81,26 @@ impl Breakpoints {
         self.zones.provoke(stop.moment(&self.code, watch), provocation);
     }
 
-    pub(super) fn set_traced(&self, tracee: Tracee, are_traced: bool) {
-        let sites: Vec<_> =
-            self.code.file.places_of(self.learned.clone()).map(|it| self.code.site(it)).collect();
-        if are_traced { Change::Arm } else { Change::Disarm }.make_all(tracee, &sites);
+    pub(super) fn set_traced(&mut self, tracee: Tracee, traced: Option<&mut Traced>) {
+        let code = &self.code;
+        let learned = || code.file.places_of(self.learned.clone()).map(|it| code.site(it)).collect::<Vec<_>>();
+        let sites = |places: &SortedMap<u64, Place>| places.values().map(|&it| code.site(it)).collect::<Vec<_>>();
+        let earlier = self.late.take();
+        if let Some(late) = &earlier {
+            Change::Disarm.make_all(tracee, &sites(&late.with_locks));
+        }
+        match traced.map(|it| (it.tracing, &mut it.kept)) {
+            None => Change::Disarm.make_all(tracee, &learned()),
+            Some((Tracing::All { .. }, _)) => Change::Arm.make_all(tracee, &learned()),
+            Some((Tracing::Line { focus, has_locks }, kept)) => {
+                let late = self.late.insert(earlier.unwrap_or_else(|| {
+                    Change::Disarm.make_all(tracee, &learned());
+                    Rc::new(LateSites::new(&code.file, focus))
+                }));
+                kept.extend(sites(&late.of_line).iter().map(|it| it.0));
+                Change::Arm.make_all(tracee, &sites(if has_locks { &late.with_locks } else { &late.of_line }));
+            }
+        }
     }
 
     pub(super) fn visit_traced(
@@ -89,12 +109,32 @@ impl Breakpoints {
         visits: &mut Traced,
         registers: &mut user_regs_struct,
     ) -> Trap {
-        let Some((place, _)) = self.take_trap(tracee, registers) else { return Trap::Other };
+        let Some((place, offset)) = self.take_trap(tracee, registers) else { return Trap::Other };
         visits.lift(tracee, self.code.site(place));
+        if self.late.as_ref().is_some_and(|it| !place.acquires && !it.heads.contains_key(&place.address)) {
+            return Trap::Passed;
+        }
         let Some(text) = self.describe(tracee, place.address, registers.rbp) else { return Trap::Passed };
-        let update = place.is_divisible.then(|| load_operand(tracee, registers)).flatten();
-        let (address, goroutine) = (registers.rip, self.code.file.go().map(|_| registers.r14));
-        Trap::Place(Visit { place: text, address, is_own: true, update, goroutine, ..Visit::default() })
+        let file = &self.code.file;
+        Trap::Place(Visit {
+            place: text,
+            address: registers.rip,
+            is_own: true,
+            is_in_package: !file.is_authored(file.function_with(offset)),
+            update: place.is_divisible.then(|| load_operand(tracee, registers)).flatten(),
+            goroutine: file.go().map(|_| registers.r14),
+            lock: place.acquires.then(|| self.target(tracee, place, registers)).flatten(),
+            ..Visit::default()
+        })
+    }
+
+    /// The memory that the instruction of a trap uses, or the first argument of its call.
+    fn target(&self, tracee: Tracee, place: Place, registers: &user_regs_struct) -> Option<u64> {
+        match place.callee {
+            Some(_) if self.code.file.go().is_some() => Some(registers.rax),
+            Some(_) => Some(registers.rdi),
+            None => Some(arch::operand(&tracee.read(registers.rip, 16).ok()?, registers)?.address),
+        }
     }
 
     pub(super) fn visit(
@@ -117,8 +157,7 @@ impl Breakpoints {
         let mut visit = Visit { watched: watch.count_visit(address), is_incidental, ..Visit::default() };
         if visit.watched.is_some() {
             watch.note_lifted(self.code.site(place));
-            let operand = || Some(arch::operand(&tracee.read(address, 16).ok()?, registers)?.address);
-            visit.target = if place.callee.is_some() { Some(registers.rdi) } else { operand() };
+            visit.target = self.target(tracee, place, registers);
         } else if is_new {
             // The place traps again if its zone has chosen it.
             return Trap::Passed;

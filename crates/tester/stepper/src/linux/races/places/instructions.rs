@@ -16,6 +16,8 @@ pub(super) struct Place {
     pub(super) weight: u8,
     /// Whether it loads and stores without a lock, so that another CPU can come in between.
     pub(super) is_divisible: bool,
+    /// Whether it takes a lock, or uses a channel.
+    pub(super) acquires: bool,
     pub(super) callee: Option<Callee>,
 }
 
@@ -53,12 +55,12 @@ pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) 
         let stores = is_shared
             && instruction.op0_kind() == OpKind::Memory
             && !matches!(mnemonic, Mnemonic::Cmp | Mnemonic::Test | Mnemonic::Push | Mnemonic::Call);
-        let weight = match (callee, mnemonic) {
+        let acquires = callee == Some(Callee::Synchronises) || mnemonic == Mnemonic::Cmpxchg;
+        let weight = match callee {
             _ if instruction.len() == 1 => continue,
-            _ if follows_unlock => LOCK_WEIGHT,
-            (Some(Callee::Cold | Callee::Trivial), _) => 0,
-            (Some(Callee::Synchronises), _) | (_, Mnemonic::Cmpxchg) => LOCK_WEIGHT,
-            (Some(_), _) => 2,
+            _ if follows_unlock || acquires => LOCK_WEIGHT,
+            Some(Callee::Cold | Callee::Trivial) => 0,
+            Some(_) => 2,
             _ if stores => 4,
             _ => u8::from(is_shared),
         };
@@ -70,6 +72,7 @@ pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) 
                 first_byte: bytes[0],
                 weight,
                 is_divisible: updates && stores && !instruction.has_lock_prefix(),
+                acquires,
                 callee,
             });
         }

@@ -20,11 +20,11 @@ impl Holds {
         }
     }
 
-    /// Arms the places of the focus, or all of them for a trail.
+    /// Arms the places of the focus, or those that are traced.
     pub(crate) fn arm_focus(&mut self, threads: ThreadTable<'_>, process: i32, tracee: Tracee) {
-        let (visits, is_due) = (self.traced_visits(), self.is_focus_due(threads));
+        let (tracing, is_due) = (self.tracing(), self.is_focus_due(threads));
         match self.places.get_mut(&process) {
-            Some(places) if visits > 0 && !places.are_traced() => places.set_traced(tracee, visits),
+            Some(places) if tracing.is_some() && !places.are_traced() => places.set_traced(tracee, tracing),
             Some(places) if is_due => places.arm_focus(tracee, &self.random),
             _ => {}
         }

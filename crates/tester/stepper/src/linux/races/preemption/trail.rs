@@ -4,16 +4,19 @@
 //!
 //! **Invariant.** A limit on the rivals' visits changes the order of the threads, but not the hold's length.
 
+use super::lateness::Late;
 use super::{BRIEF_NS, Holds, Kind};
 use crate::linux::kernel::threads::ThreadTable;
-use crate::linux::races::visits::Visit;
+use crate::linux::races::visits::{Tracing, Visit};
 use crate::{HoldPoint, Sighting};
 
 #[derive(Clone, Default)]
 pub(super) struct Trail {
     stage: Stage,
+    /// Set while a line is late. That ends when the trail begins.
+    pub(super) late: Option<Late>,
     /// The latest time that the current step can reach.
-    step_end_ns: u64,
+    pub(super) step_end_ns: u64,
     /// How many sightings the stage has had.
     count: u32,
     /// What no step has reported yet.
@@ -37,16 +40,21 @@ enum Stage {
 
 impl Holds {
     pub(super) fn is_tracing(&self) -> bool {
-        self.traced_visits() > 0
+        self.tracing().is_some()
     }
 
-    /// How often each place traps in this stage.
-    pub(super) fn traced_visits(&self) -> u8 {
+    /// The places that trap in this stage.
+    pub(super) fn tracing(&self) -> Option<Tracing> {
         match self.trail.stage {
-            Stage::Early | Stage::Over => 0,
-            Stage::Seeking | Stage::Ending => SEEKING_VISITS,
-            Stage::Holding { .. } => Sighting::VISITS_MAX,
+            Stage::Early => self.trail.late.as_ref().map(Late::tracing),
+            Stage::Seeking | Stage::Ending => Some(Tracing::All { visits: Tracing::VISITS }),
+            Stage::Holding { .. } => Some(Tracing::All { visits: Sighting::VISITS_MAX }),
+            Stage::Over => None,
         }
+    }
+
+    pub(super) fn is_before_trail(&self) -> bool {
+        self.trail.stage == Stage::Early
     }
 
     /// Whether the thread at the point is held now.
@@ -62,8 +70,9 @@ impl Holds {
     pub(super) fn begin_step_of_trail(&mut self, threads: ThreadTable<'_>, end_ns: u64) {
         self.trail.step_end_ns = end_ns;
         self.begin_trail_if_due(threads);
+        self.review_lateness(threads);
         let is_past = |it: HoldPoint| threads.now_ns() > it.from_ns.saturating_add(length_ns(it));
-        if self.is_tracing() && self.point().is_some_and(|it| it.visit == 0 && is_past(it)) {
+        if self.trail.stage == Stage::Seeking && self.point().is_some_and(|it| it.visit == 0 && is_past(it)) {
             self.enter(threads, Stage::Over);
         }
     }
@@ -78,7 +87,11 @@ impl Holds {
     }
 
     /// Call this when a hold has ended.
-    pub(super) fn note_release_in_trail(&mut self, threads: ThreadTable<'_>, released: usize) {
+    pub(super) fn note_release_in_trail(&mut self, threads: ThreadTable<'_>, released: usize, visit: &Visit) {
+        if let Some(late) = &mut self.trail.late {
+            late.note_release(visit.actor(threads[released].id), threads.now_ns());
+            self.review_lateness(threads);
+        }
         if self.trail.stage == Stage::Ending
             || matches!(self.trail.stage, Stage::Holding { slot, .. } if slot == released)
         {
@@ -88,6 +101,9 @@ impl Holds {
 
     /// Returns whether the running thread is held.
     pub(super) fn follow_trail(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
+        if self.is_before_trail() {
+            return self.follow_late_line(threads, visit);
+        }
         let Some(point) = self.point() else { return false };
         if let Some(held) = self.held.get_mut(&threads.current) {
             // It runs on until Python switches threads.
@@ -140,8 +156,10 @@ impl Holds {
                 number: self.trail.count,
                 is_during_hold: self.is_at_point(),
                 thread_id,
-                actor: visit.goroutine.unwrap_or(thread_id.unsigned_abs().into()),
+                actor: visit.actor(thread_id),
                 runs_on: !visit.gil.is_empty(),
+                is_in_package: visit.is_in_package,
+                lock: visit.lock,
                 at_ns: threads.now_ns(),
                 place: visit.place.clone(),
                 site: visit.site(),
@@ -173,11 +191,15 @@ impl Holds {
     }
 
     fn enter(&mut self, threads: ThreadTable<'_>, stage: Stage) {
-        (self.trail.stage, self.trail.count) = (stage, 0);
-        let visits = self.traced_visits();
+        (self.trail.stage, self.trail.count, self.trail.late) = (stage, 0, None);
+        self.trace_anew(threads);
+    }
+
+    pub(super) fn trace_anew(&mut self, threads: ThreadTable<'_>) {
+        let tracing = self.tracing();
         for (&process, places) in &mut self.places {
             if let Some(slot) = threads.slots_of(process).next() {
-                places.set_traced(threads[slot].tracee, visits);
+                places.set_traced(threads[slot].tracee, tracing);
             }
         }
     }
@@ -187,7 +209,6 @@ fn length_ns(point: HoldPoint) -> u64 {
     point.length.as_nanos() as u64
 }
 
-const SEEKING_VISITS: u8 = 8;
 const SIGHTINGS_MAX: u32 = 8000;
 /// Enough for the held thread to finish what it has begun.
 const HEAD_START_NS: u64 = 1_000_000;

@@ -1,0 +1,201 @@
+//! Tries each line of a plain suite alone, with threads that are late there and nowhere else.
+//!
+//! The holds of a seed are short and scattered, so they cancel each other. Many bugs need one thread to be
+//! late at one line, and some for as long as a timeout. A seed's [`offer`] names the tests that have threads.
+//! A run of each without holds shows its [`candidates`], and each of those gets *tries* from a snapshot. A
+//! failed try becomes one of the [`findings`], which the [`tally`] reports.
+//!
+//! **Invariant.** Without `--budget`, the tries depend on counted work, and on neither the machine nor `--jobs`.
+
+mod candidates;
+mod findings;
+mod offer;
+mod tally;
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_checkers::history::Validity;
+use ovid_engine::HoldPoint;
+use ovid_search::{Shard, is_past, progress_bar};
+use ovid_suites::Durations;
+
+use self::candidates::Candidates;
+use self::findings::FailedTry;
+pub(crate) use self::offer::Offer;
+pub(crate) use self::tally::Tally;
+use crate::run::{Recording, Session, machines};
+use crate::schedule::Case;
+
+pub(crate) struct LateLines<'a> {
+    session: &'a Session<'a>,
+    seed: u64,
+    shard: Shard,
+    /// The host of the suite.
+    host: u32,
+    targets: SortedMap<Selected, Target>,
+    /// The work that the seeds have granted, and the part of it that is spent.
+    allowance: Duration,
+    spent: Duration,
+    /// How many tries each known line has had, in all tests.
+    tries: SortedMap<String, u64>,
+    failures: Vec<FailedTry>,
+}
+
+/// The one test that a try runs, or `None` for the whole suite.
+type Selected = Option<String>;
+
+#[derive(Default)]
+struct Target {
+    /// `None` until it has had its run without holds.
+    candidates: Option<Candidates>,
+    /// The work of that run, and of all so far.
+    work: Duration,
+    spent: Duration,
+    /// The number of its tries, and the work that they have done after their snapshots.
+    tries: u32,
+    work_of_tries: Duration,
+}
+
+impl<'a> LateLines<'a> {
+    pub(crate) fn new(session: &'a Session<'a>, seed: u64, shard: Shard) -> Self {
+        let (targets, allowance, spent, tries, failures) = Default::default();
+        Self { session, seed, shard, host: 0, targets, allowance, spent, tries, failures }
+    }
+
+    pub(crate) fn add(&mut self, Offer { work, host, tests }: Offer) {
+        self.allowance += (work / 2).max(WORK_PER_SEED_MIN);
+        self.host = host;
+        for test in tests {
+            self.targets.entry(test).or_default();
+        }
+    }
+
+    /// A test that seeds fail needs no further search, until it is fixed.
+    pub(crate) fn leave_out(&mut self, failed: &SortedSet<String>) {
+        for (selected, target) in &mut self.targets {
+            if selected.as_ref().map_or(!failed.is_empty(), |test| failed.contains(test)) {
+                target.candidates.get_or_insert_default().end();
+            }
+        }
+    }
+
+    /// Spends the work that the seeds have granted.
+    pub(crate) fn resume(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
+        while self.spent < self.allowance && !is_past(deadline) && self.advance()? {}
+        Ok(())
+    }
+
+    /// Goes on while any line has a try left.
+    pub(crate) fn run_until(&mut self, deadline: Instant) -> anyhow::Result<()> {
+        self.allowance = Duration::MAX;
+        self.resume(Some(deadline))
+    }
+
+    /// How long the failed tries have taken, and the tests that have passed in them.
+    pub(crate) fn durations(&self) -> impl Iterator<Item = &Durations> {
+        self.failures.iter().map(|it| &it.durations)
+    }
+
+    /// Gives some tries to the test that has had the least work. Returns false if none is left.
+    fn advance(&mut self) -> anyhow::Result<bool> {
+        let open = self.targets.iter().filter(|(_, it)| it.candidates.as_ref().is_none_or(Candidates::has_tries));
+        let next = open.min_by_key(|(selected, it)| (it.spent, ovid_engine::hash(selected)));
+        let Some((selected, target)) = next.filter(|_| !self.session.is_stopped()) else { return Ok(false) };
+        let selected = selected.clone();
+        if target.candidates.is_none() {
+            self.survey(&selected)?;
+        }
+        let target = self.targets.get_mut(&selected).expect("no target is removed");
+        let each = target.work_of_tries.checked_div(target.tries).unwrap_or(target.work) + RUN_WORK;
+        let count = BATCH_WORK.min(self.allowance.saturating_sub(self.spent)).as_millis() / each.as_millis();
+        let candidates = target.candidates.as_mut().expect("it has had its survey");
+        let lines: Vec<_> = (0..count.max(BATCH_MIN)).map_while(|_| candidates.next(&mut self.tries)).collect();
+        let plain = self.plain_case(&selected);
+        let cases: Vec<_> = lines.into_iter().map(|it| Case { late_line: Some(it), ..plain.clone() }).collect();
+        self.run_tries(&selected, &cases).map(|()| true)
+    }
+
+    /// The case that all tries of a test vary.
+    fn plain_case(&self, selected: &Selected) -> Case {
+        let mut case = self.session.case(self.seed);
+        case.machine = machines::base(self.session.subject, case.machine);
+        case.selection.tests = selected.iter().cloned().collect();
+        case
+    }
+
+    /// Learns the candidates of a test. One that fails here needs the other tests, or needs no hold.
+    fn survey(&mut self, selected: &Selected) -> anyhow::Result<()> {
+        let length = Duration::from_secs(3600);
+        let point = HoldPoint { host: self.host, from_ns: 0, visit: 0, length, rival_visits: None };
+        let case = Case { holds: Some(0), hold_point: Some(point), ..self.plain_case(selected) };
+        let bar = progress_bar("listing the lines of a test's threads", 1, 0);
+        let (_, run) = self.session.first_try(1, |_| case.clone(), |_, _| true, &bar)?.expect("any run is wanted");
+        let is_alone = selected.is_none() || !run.evidence.has_run_others;
+        let mut candidates = Candidates::default();
+        if !is_alone {
+            // The runner cannot leave tests out.
+            for (_, target) in self.targets.iter_mut().filter(|(test, _)| test.is_some()) {
+                target.candidates.get_or_insert_default();
+            }
+            self.targets.entry(None).or_default();
+        } else if run.validity == Validity::Valid && run.evidence.gap.is_none() {
+            candidates = Candidates::of(run.threads.trail(), Duration::from_secs_f64(run.seconds()));
+        }
+        for line in candidates.lines() {
+            self.tries.entry(line.to_owned()).or_default();
+        }
+        let Shard { index, count } = self.shard;
+        candidates.retain(|line| ovid_engine::hash(&line) % u64::from(count) == u64::from(index));
+        let target = self.targets.get_mut(selected).expect("no target is removed");
+        (target.candidates, target.work) = (Some(candidates), run.work);
+        self.charge(selected, run.work + RUN_WORK);
+        Ok(())
+    }
+
+    fn run_tries(&mut self, selected: &Selected, cases: &[Case]) -> anyhow::Result<()> {
+        if cases.is_empty() {
+            return Ok(());
+        }
+        let results = Mutex::new(SortedMap::new());
+        let note = |place, run: &Recording| {
+            let result = (run.evidence.work_after_point, FailedTry::of(run));
+            log::debug!(
+                "systems: tried a line late={:?} holds={} work={:?} {:?}",
+                run.case.late_line,
+                run.threads.holds().count(),
+                result.0,
+                run.symptom
+            );
+            results.lock().unwrap_or_else(PoisonError::into_inner).insert(place, result);
+            false
+        };
+        let bar = progress_bar("trying threads that are late at one line", cases.len(), 0);
+        self.session.first_try(cases.len(), |place| cases[place].clone(), note, &bar)?;
+        let target = self.targets.get_mut(selected).expect("no target is removed");
+        let (mut total, mut start) = (Duration::ZERO, Duration::MAX);
+        for (work, failure) in results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values() {
+            (target.tries, target.work_of_tries) = (target.tries + 1, target.work_of_tries + work);
+            total += work + RUN_WORK;
+            // The tries share the runner's start, which is what the survey has done beyond each of them.
+            start = start.min(target.work.saturating_sub(work));
+            self.failures.extend(failure);
+        }
+        self.charge(selected, total + start);
+        Ok(())
+    }
+
+    fn charge(&mut self, selected: &Selected, work: Duration) {
+        self.targets.get_mut(selected).expect("no target is removed").spent += work;
+        self.spent += work;
+    }
+}
+
+/// The tries get half as much work as the seeds. A small suite has more lines than that would pay for.
+const WORK_PER_SEED_MIN: Duration = Duration::from_millis(300);
+/// For a run's snapshot, its traps and its verdict.
+const RUN_WORK: Duration = Duration::from_millis(50);
+/// A test gets about so much work before the next one has its turn.
+const BATCH_WORK: Duration = Duration::from_secs(2);
+const BATCH_MIN: u128 = 2;

@@ -40,14 +40,25 @@ pub struct Sighting {
     pub runs_on: bool,
     /// Whether the code belongs to a dependency of the program.
     pub is_in_package: bool,
-    /// The address of the lock or the channel that compiled code is about to use.
-    pub lock: Option<u64>,
+    /// Only compiled code shows it.
+    pub synchronisation: Option<Synchronisation>,
     /// By the program's clock.
     pub at_ns: u64,
     /// See [`Hold::place`](crate::Hold::place).
     pub place: String,
     /// See [`Hold::site`](crate::Hold::site).
     pub site: u64,
+}
+
+/// What an instruction does to coordinate threads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Synchronisation {
+    /// It takes a lock, or uses an atomic variable.
+    Lock,
+    /// It releases a lock of Go.
+    Unlock,
+    /// It sends on a channel of Go, closes one, or selects among several.
+    Channel,
 }
 
 impl HoldPoint {

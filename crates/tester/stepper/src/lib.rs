@@ -95,7 +95,7 @@ pub use self::files::root::{Discard, MountSource, Root, RootMount, Share};
 pub use self::files::{Files, Image};
 pub use self::focus::{Focus, SourceLine};
 pub use self::hash::FixedHasher;
-pub use self::hold_point::{HoldPoint, Sighting};
+pub use self::hold_point::{HoldPoint, Sighting, Synchronisation};
 pub use self::lateness::Lateness;
 pub use self::host::supervise;
 pub use self::incident::{Incident, IncidentKind};

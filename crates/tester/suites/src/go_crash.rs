@@ -26,6 +26,7 @@ pub(crate) fn is_first_line(line: &str) -> bool {
         && !["panic: test timed out", "fatal error: all goroutines"].iter().any(|it| line.starts_with(it))
 }
 
+pub(crate) const STATUS: i32 = 2;
 const LINES_MAX: usize = 25;
 
 #[cfg(test)]

@@ -236,7 +236,7 @@ impl Part {
         if self.has_watchdog(suite) && !suite.is_implied {
             reading.unfinished.extend(ending.stacks.iter().filter_map(|calls| java::running_test(calls)));
         }
-        let crash = (ending.code == Some(GO_CRASH_STATUS)).then(|| go_crash::find(&printed[1])).flatten();
+        let crash = (ending.code == Some(go_crash::STATUS)).then(|| go_crash::find(&printed[1])).flatten();
         reading.fail_unfinished(ending, crash.as_deref());
         // A runner that only lists has no failures to explain another status.
         reading.may_lack_tests |=
@@ -252,6 +252,7 @@ impl Part {
         let is_unexplained = |it: &TestResult| it.message.is_empty() && !it.grading.is_mark;
         for test in reading.tests.iter_mut().filter(|it| it.outcome == Outcome::Failed && is_unexplained(it))
         {
+            test.has_crashed = crash.is_some();
             test.message = crash.clone().unwrap_or_else(|| ending.unquoted_output().trim().to_owned());
         }
         reading.tests.iter_mut().for_each(|test| go::remove_marks(&mut test.message));
@@ -485,4 +486,3 @@ fn explain_silence(part: &Part, reading: &Reading, suite: &Suite) -> String {
 
 /// The exit status of pytest and unittest if they find nothing to run.
 const NO_TESTS: i32 = 5;
-const GO_CRASH_STATUS: i32 = 2;

@@ -7,6 +7,8 @@ use ovid_agent::time::Time;
 use ovid_shell::{Ending, excerpt};
 use serde::{Deserialize, Serialize};
 
+use crate::go_crash;
+
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct TestResult {
     pub name: String,
@@ -22,6 +24,9 @@ pub struct TestResult {
     pub(crate) times: Vec<RangeInclusive<Time>>,
     #[serde(skip)]
     pub computes: bool,
+    /// Whether its program has panicked, or has suddenly ended.
+    #[serde(skip)]
+    pub has_crashed: bool,
     /// The folders that it has listed, each with the order of its names.
     #[serde(skip)]
     pub listings: Vec<String>,
@@ -130,18 +135,15 @@ impl TestResult {
             grading: Grading::default(),
             times: Vec::new(),
             computes: false,
+            has_crashed: false,
             listings: Vec::new(),
         }
     }
 
-    /// The line of its message that says why its program has crashed, if it has.
-    pub fn crash(&self) -> Option<&str> {
-        self.message.lines().find(|line| crate::go_crash::is_first_line(line))
-    }
-
     /// The one line of its message that says the most.
     pub fn headline(&self) -> &str {
-        self.crash().or(self.message.lines().next_back()).unwrap_or_default()
+        let crash = self.message.lines().find(|line| go_crash::is_first_line(line));
+        crash.or(self.message.lines().next_back()).unwrap_or_default()
     }
 }
 
@@ -252,9 +254,12 @@ impl Reading {
     pub(crate) fn fail_unfinished(&mut self, ending: &Ending, crash: Option<&str>) {
         let (how, waits) = (&ending.how, self.describe_waits(ending));
         let output = crash.map_or_else(|| ending.unquoted_output(), |text| format!("\n{text}"));
+        // Go has the status of a crash also after its own timeout.
+        let has_ended = ending.code.map_or(how.starts_with("killed by SIG"), |code| code != go_crash::STATUS);
+        let has_crashed = has_ended || crash.is_some();
         for name in self.unfinished.iter().cloned() {
             let message = format!("The suite gave {how}, so the test did not finish.{waits}{output}");
-            self.tests.push(TestResult::new(name, Outcome::Failed, message));
+            self.tests.push(TestResult { has_crashed, ..TestResult::new(name, Outcome::Failed, message) });
         }
     }
 

@@ -176,7 +176,8 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     };
     let has_failed =
         |run: &Recording| run.validity == Validity::Invalid || run.evidence.linux_differs.is_some();
-    let (late_lines, confirmed) = lines.conclude(args)?;
+    let failed = summaries.iter().filter(|it| it.valid == Validity::Invalid);
+    let (late_lines, confirmed) = lines.conclude(args, &failed.flat_map(|it| &it.symptom).collect::<Vec<_>>())?;
     let mut rate = None;
     if let Some(confirmed) = confirmed.filter(|_| !runs.as_ref().is_some_and(|(run, _)| has_failed(run))) {
         (runs, rate) = (Some((confirmed.run, confirmed.repeated)), Some(confirmed.rate));

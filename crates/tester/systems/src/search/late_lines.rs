@@ -2,13 +2,16 @@
 //!
 //! The holds of a seed are short and scattered, so they cancel each other. Many bugs need one thread to be
 //! late at one line, and some for as long as a timeout. A seed's [`offer`] names the tests that have threads.
-//! A run of each without holds shows its [`candidates`], and each of those gets *tries* from a snapshot. A
-//! failed try becomes one of the [`findings`], which the [`tally`] reports.
+//! A run of each without holds shows its [`candidates`], and each of those gets *tries* from a snapshot. The
+//! threads' [`approaches`] and the test's [`harness`] decide which. A failed try becomes one of the
+//! [`findings`], which the [`tally`] reports.
 //!
 //! **Invariant.** Without `--budget`, the tries depend on counted work, and on neither the machine nor `--jobs`.
 
+mod approaches;
 mod candidates;
 mod findings;
+mod harness;
 mod offer;
 mod tally;
 
@@ -23,6 +26,7 @@ use ovid_suites::Durations;
 
 use self::candidates::Candidates;
 use self::findings::FailedTry;
+use self::harness::Harness;
 pub(crate) use self::offer::Offer;
 pub(crate) use self::tally::Tally;
 use crate::run::{Recording, Session, machines};
@@ -30,6 +34,7 @@ use crate::schedule::Case;
 
 pub(crate) struct LateLines<'a> {
     session: &'a Session<'a>,
+    harness: Harness<'a>,
     seed: u64,
     shard: Shard,
     /// The host of the suite.
@@ -61,7 +66,8 @@ struct Target {
 impl<'a> LateLines<'a> {
     pub(crate) fn new(session: &'a Session<'a>, seed: u64, shard: Shard) -> Self {
         let (targets, allowance, spent, tries, failures) = Default::default();
-        Self { session, seed, shard, host: 0, targets, allowance, spent, tries, failures }
+        let harness = Harness::new(session.subject);
+        Self { session, harness, seed, shard, host: 0, targets, allowance, spent, tries, failures }
     }
 
     pub(crate) fn add(&mut self, Offer { work, host, tests }: Offer) {
@@ -93,7 +99,7 @@ impl<'a> LateLines<'a> {
         self.resume(Some(deadline))
     }
 
-    /// How long the failed tries have taken, and the tests that have passed in them.
+    /// How long the tests of the failed tries have taken.
     pub(crate) fn durations(&self) -> impl Iterator<Item = &Durations> {
         self.failures.iter().map(|it| &it.durations)
     }
@@ -141,7 +147,7 @@ impl<'a> LateLines<'a> {
             }
             self.targets.entry(None).or_default();
         } else if run.validity == Validity::Valid && run.evidence.gap.is_none() {
-            candidates = Candidates::of(run.threads.trail(), Duration::from_secs_f64(run.seconds()));
+            candidates = Candidates::of(run.threads.trail(), Duration::from_secs_f64(run.seconds()), &self.harness);
         }
         for line in candidates.lines() {
             self.tries.entry(line.to_owned()).or_default();

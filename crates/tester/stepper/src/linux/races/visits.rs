@@ -8,7 +8,7 @@
 use std::hash::{Hash as _, Hasher as _};
 use std::ops::Range;
 
-use crate::{FixedHasher, Focus, Notice, Strategy};
+use crate::{FixedHasher, Focus, Notice, Strategy, Synchronisation};
 
 /// What the stepper must do for the places of a process, which cannot run it or reach the user themselves.
 pub(crate) enum Request {
@@ -115,8 +115,9 @@ pub(crate) struct Visit {
     pub(super) gil: Range<u64>,
     /// How often the thread has woken another one since it was at the place.
     pub(crate) wakes: u8,
-    /// While places are traced, the address of the goroutine, and that of the lock that it is about to take.
+    /// While places are traced: the address of the goroutine, what it does, and which lock or channel it takes.
     pub(super) goroutine: Option<u64>,
+    pub(super) synchronisation: Option<Synchronisation>,
     pub(super) lock: Option<u64>,
     /// The system call at whose entry the thread is, if it is at no place.
     pub(super) call: Option<i64>,

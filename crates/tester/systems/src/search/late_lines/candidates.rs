@@ -1,19 +1,21 @@
 //! The lines of one test at which a late thread may matter, and the order of their tries.
 //!
 //! Each line of the user's gets brief holds. A lock that a slow test takes again and again also gets long
-//! ones, without end. The bugs that need those follow an unlock or the start of a thread with no wait in
-//! between: the thread acts on what it has seen before. So such lines get the most tries.
+//! ones, without end, and its [`Approach`] says how often.
 
 use std::time::Duration;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_engine::{Sighting, SourceLine};
+use ovid_engine::Sighting;
 use ovid_search::LateLine;
+
+use super::approaches::{self, Approach, WAIT_NS};
+use super::harness::Harness;
 
 #[derive(Default)]
 pub(super) struct Candidates {
-    /// Just before the first of the lines runs.
+    /// Just before the trail has begun.
     from: Time,
     all: Vec<Candidate>,
 }
@@ -21,6 +23,7 @@ pub(super) struct Candidates {
 struct Candidate {
     line: String,
     longest: Duration,
+    approach: Approach,
     /// It gets one try for every so many of the most promising line.
     interval: u64,
     tries: u64,
@@ -28,43 +31,23 @@ struct Candidate {
 }
 
 /// What a trail shows about one line.
-#[derive(Default)]
 struct Visits {
-    /// How often a thread has entered it, and how often it has taken a lock there.
+    /// How often a thread has entered it, and how often it has taken a lock or used a channel there.
     entries: u64,
-    locks: u64,
+    acquisitions: u64,
     /// The most promising way in which a thread has come to it.
     approach: Approach,
-    /// Whether another thread than the test's own has run it.
-    is_concurrent: bool,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Approach {
-    /// The thread has just taken another lock, or the same one.
-    AfterLock,
-    /// The thread is new, or the trail has not seen it lately.
-    Start,
-    /// The thread has waited in the same function, so it could have been late anyway.
-    AfterWait,
-    #[default]
-    Ordinary,
-}
-
-/// What a thread has done lately.
-struct Actor<'a> {
-    place: SourceLine<'a>,
-    at_ns: u64,
-    approach: Approach,
+    /// Whether another thread than the test's own has run it outside the harness.
+    may_be_long: bool,
+    is_in_tested_package: bool,
 }
 
 impl Candidates {
     /// `end` is that of the run. A test with only one thread has no candidates.
-    pub(super) fn of(trail: &[Sighting], end: Duration) -> Self {
-        let is_generated = |it: &Sighting| SourceLine::of(&it.place).file == GENERATED_BY_GO;
-        let trail: Vec<_> = trail.iter().filter(|it| !is_generated(it)).collect();
-        let Some(first) = trail.iter().find(|it| is_users(it)) else { return Self::default() };
-        if trail.iter().map(|it| it.actor).collect::<SortedSet<_>>().len() < 2 {
+    pub(super) fn of(trail: &[Sighting], end: Duration, harness: &Harness<'_>) -> Self {
+        let lines = visits_by_line(trail, harness);
+        let actors = trail.iter().filter(|it| it.is_in_package || Harness::is_users(it)).map(|it| it.actor);
+        if actors.collect::<SortedSet<_>>().len() < 2 {
             return Self::default();
         }
         // An interpreter finds a line only if it traps as it did for the trail.
@@ -72,20 +55,26 @@ impl Candidates {
         let longest = end.saturating_sub(from.since(Time::ZERO)).min(LateLine::LONGEST);
         let longest = Duration::new(longest.as_secs(), longest.subsec_millis() * 1_000_000);
         let mut all = Vec::new();
-        for (line, Visits { entries, locks, approach, is_concurrent }) in visits_by_line(&trail, first.actor) {
-            let is_in_test = line.to_lowercase().contains("test");
-            if locks >= LOCKS_MIN && is_concurrent && !is_in_test && longest >= SLOW_TEST {
+        for (line, Visits { entries, acquisitions, approach, may_be_long, is_in_tested_package }) in lines {
+            if acquisitions >= ACQUISITIONS_MIN && may_be_long && longest >= SLOW_TEST {
                 let interval = match approach {
-                    Approach::AfterLock => 1,
-                    Approach::Start | Approach::Ordinary => 2,
+                    Approach::AfterUnlock => 1,
+                    Approach::Start => 2,
                     Approach::AfterWait => 4,
+                    Approach::InsideLock => 16,
                 };
-                all.push(Candidate { line: line.clone(), longest, interval, tries: 0, tries_max: u64::MAX });
+                let interval = if is_in_tested_package { interval } else { 8 * interval };
+                all.push(Candidate { line: line.clone(), longest, approach, interval, tries: 0, tries_max: u64::MAX });
             }
-            let interval = if locks > 0 || approach == Approach::Start { 2 } else { 6 };
+            let interval = match approach {
+                Approach::InsideLock => 8,
+                _ if acquisitions > 0 => 1,
+                Approach::Start => 2,
+                _ => 3,
+            };
             // A second try holds other visits than the first ones.
             let tries_max = entries.min(2);
-            all.push(Candidate { line, longest: LateLine::BRIEF, interval, tries: 0, tries_max });
+            all.push(Candidate { line, longest: LateLine::BRIEF, approach, interval, tries: 0, tries_max });
         }
         Self { from, all }
     }
@@ -94,16 +83,17 @@ impl Candidates {
         self.all.iter().map(|it| it.line.as_str())
     }
 
-    /// The lines that get long holds, with the most promising first.
-    pub(super) fn long_lines(&self) -> Vec<&str> {
-        let mut long: Vec<_> = self.all.iter().filter(|it| it.longest > LateLine::BRIEF).collect();
-        long.sort_by_key(|it| (it.interval, ovid_engine::hash(&it.line)));
+    /// The lines that get long holds. Those come first at which a thread is merely late.
+    pub(super) fn controls(&self) -> Vec<&str> {
+        let mut long: Vec<_> = self.all.iter().filter(|it| !it.is_brief()).collect();
+        long.sort_by_key(|it| (it.approach != Approach::AfterWait, it.approach, it.interval));
         long.into_iter().map(|it| it.line.as_str()).collect()
     }
 
-    /// How many tries with such holds a line has had.
-    pub(super) fn tries_of(&self, late: &LateLine) -> u64 {
-        self.all.iter().filter(|it| it.line == late.line && it.longest == late.longest).map(|it| it.tries).sum()
+    /// How threads come to a line that has had such a try, and how many it has had.
+    pub(super) fn record_of(&self, late: &LateLine) -> (Approach, u64) {
+        let found = self.all.iter().find(|it| it.line == late.line && it.longest == late.longest);
+        found.map(|it| (it.approach, it.tries)).expect("each try has its candidate")
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
@@ -124,54 +114,55 @@ impl Candidates {
     /// Takes the next try, and counts it among the `tries` of its line in all tests. Brief holds seldom show
     /// more in a second test, but long ones depend on what the test changes meanwhile.
     pub(super) fn next(&mut self, tries: &mut SortedMap<String, u64>) -> Option<LateLine> {
+        let is_turn_of_brief = self.all.iter().map(|it| it.tries).sum::<u64>() % BRIEF_INTERVAL == 2;
         let open = self.all.iter_mut().filter(|it| it.tries < it.tries_max);
         let next = open.min_by_key(|it| {
-            let (in_all, is_brief) = (tries[&it.line], it.longest == LateLine::BRIEF);
-            let done = if is_brief { in_all } else { it.tries };
-            ((done + 1) * it.interval, is_brief, in_all, ovid_engine::hash(&it.line))
+            let in_all = tries[&it.line];
+            let done = if it.is_brief() { in_all } else { it.tries };
+            (it.is_brief() != is_turn_of_brief, (done + 1) * it.interval, in_all, ovid_engine::hash(&it.line))
         })?;
-        *tries.get_mut(&next.line).expect("the line is known") += 1;
-        next.tries += 1;
+        let in_all = tries.get_mut(&next.line).expect("the line is known");
+        (*in_all, next.tries) = (*in_all + 1, next.tries + 1);
         // The variant 0 holds the first visits. A long one gets other lengths in each test.
-        let variant = if next.longest == LateLine::BRIEF { next.tries - 1 } else { tries[&next.line] };
+        let variant = if next.is_brief() { next.tries - 1 } else { *in_all };
         Some(LateLine { line: next.line.clone(), longest: next.longest, from: self.from, variant })
     }
 }
 
-/// `own_actor` is the test's own thread.
-fn visits_by_line(trail: &[&Sighting], own_actor: u64) -> SortedMap<String, Visits> {
-    let (mut lines, mut actors) = (SortedMap::<_, Visits>::new(), SortedMap::<_, Actor<'_>>::new());
-    for sighting in trail.iter().filter(|it| is_users(it)) {
-        let place = SourceLine::of(&sighting.place);
-        let before = actors.get(&sighting.actor);
-        let is_entry = before.is_none_or(|it| it.place != place);
-        let approach = match before {
-            Some(it) if sighting.at_ns < it.at_ns + WAIT_NS => it.approach,
-            Some(it) if it.place.function == place.function => Approach::AfterWait,
-            _ => Approach::Start,
-        };
-        let is_first = before.is_none_or(|it| sighting.at_ns >= it.at_ns + WAIT_NS);
-        let visits = lines.entry(format!("{}:{}", place.file, place.line)).or_default();
-        visits.entries += u64::from(is_entry);
-        visits.locks += u64::from(sighting.lock.is_some());
-        visits.is_concurrent |= sighting.actor != own_actor;
-        if sighting.lock.is_some() || is_first {
-            visits.approach = visits.approach.min(approach);
+impl Candidate {
+    fn is_brief(&self) -> bool {
+        self.longest == LateLine::BRIEF
+    }
+}
+
+fn visits_by_line(trail: &[Sighting], harness: &Harness<'_>) -> SortedMap<String, Visits> {
+    let (arrivals, mut lines) = (approaches::of(trail, harness), SortedMap::new());
+    // The test's own thread is the first to run a file of the tests.
+    let Some(test) = arrivals.iter().find(|it| harness.has(it.place.file)).or(arrivals.first()) else {
+        return lines;
+    };
+    for arrival in &arrivals {
+        let visits = lines.entry(format!("{}:{}", arrival.place.file, arrival.place.line)).or_insert(Visits {
+            entries: 0,
+            acquisitions: 0,
+            approach: arrival.approach,
+            may_be_long: false,
+            is_in_tested_package: Harness::package(arrival.place) == Harness::package(test.place),
+        });
+        visits.entries += u64::from(arrival.is_entry);
+        visits.acquisitions += u64::from(arrival.acquires());
+        visits.may_be_long |= arrival.sighting.actor != test.sighting.actor && !harness.has(arrival.place.file);
+        // Later visits lack the places that the trail no longer shows.
+        if visits.acquisitions <= 2 && arrival.acquires() {
+            visits.approach = visits.approach.min(arrival.approach);
         }
-        let approach = if sighting.lock.is_some() { Approach::AfterLock } else { approach };
-        actors.insert(sighting.actor, Actor { place, at_ns: sighting.at_ns, approach });
     }
     lines
 }
 
-fn is_users(sighting: &Sighting) -> bool {
-    !sighting.is_in_package && SourceLine::of(&sighting.place).line > 0
-}
-
-const GENERATED_BY_GO: &str = "_testmain.go";
-/// A thread that is not seen for so long has waited.
-const WAIT_NS: u64 = 1_000_000;
 /// A lock that is taken less often belongs to a fixed sequence, whose order a test may leave to a long sleep.
-const LOCKS_MIN: u64 = 4;
+const ACQUISITIONS_MIN: u64 = 4;
 /// A quicker test has no timeouts that matter, beyond the stalls of the seeds.
 const SLOW_TEST: Duration = Duration::from_millis(500);
+/// In a test with long holds, one try in so many has brief ones.
+const BRIEF_INTERVAL: u64 = 4;

@@ -1,20 +1,22 @@
 //! Tells a bug from mere lateness.
 //!
 //! Brief holds happen on any machine, so each of their symptoms counts. Long ones also make sound tests miss
-//! their deadlines. So their symptom counts only if it needs its particular line, and needs the late thread
-//! to act: a thread that never continues can only be missed.
+//! their deadlines. So their symptom counts only if the late thread must act for it: a thread that never
+//! continues can only be missed. Unless the program has crashed, the symptom must also need its particular
+//! line, at which the thread must be out of date, and not just waiting.
 //!
-//! **Invariant.** A symptom of long holds that the experiments leave in doubt does not count.
+//! **Invariant.** A failed assertion that needs long holds does not count if the experiments leave a doubt.
 
 use std::time::Duration;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_checkers::history::Validity;
 use ovid_engine::HoldPoint;
-use ovid_search::{LateLine, Need, Symptom, progress_bar};
+use ovid_search::{Experiment, LateLine, Need, Symptom, progress_bar};
 use ovid_shell::symptom_words;
 use ovid_suites::{Durations, TestResult};
 
+use super::approaches::{self, Approach};
 use super::tally::{Finding, Tally};
 use super::{Candidates, LateLines};
 use crate::args::SystemArgs;
@@ -27,6 +29,7 @@ pub(super) struct FailedTry {
     case: Case,
     test: TestResult,
     kind: Kind,
+    symptom: Option<Symptom>,
     pub(super) durations: Durations,
 }
 
@@ -54,10 +57,11 @@ impl FailedTry {
         let words = symptom_words(test.headline()).collect();
         let kind = match run.symptom.as_ref().filter(|_| run.validity == Validity::Invalid)? {
             Symptom::Sanitizer => Kind::Report,
-            _ if test.crash().is_some() => Kind::Crash(words),
+            _ if test.has_crashed => Kind::Crash(words),
             _ => Kind::Message(words),
         };
-        Some(Self { case: run.case.clone(), test: test.clone(), kind, durations: run.evidence.durations.clone() })
+        let (symptom, durations) = (run.symptom.clone(), run.evidence.durations.clone());
+        Some(Self { case: run.case.clone(), test: test.clone(), kind, symptom, durations })
     }
 
     fn late(&self) -> &LateLine {
@@ -70,12 +74,13 @@ impl FailedTry {
 }
 
 impl LateLines<'_> {
-    /// Judges each symptom. Also returns the first failure that counts.
-    pub(crate) fn conclude(&self, args: &SystemArgs) -> anyhow::Result<(Tally, Option<Confirmed>)> {
+    /// Judges each symptom, except those that fail the seeds. Also returns the first failure that counts.
+    pub(crate) fn conclude(&self, args: &SystemArgs, of_seeds: &[&Symptom]) -> anyhow::Result<(Tally, Option<Confirmed>)> {
         let mut groups = SortedMap::<_, Vec<_>>::new();
         for failure in &self.failures {
             groups.entry(&failure.kind).or_default().push(failure);
         }
+        groups.retain(|_, group| group.iter().flat_map(|it| &it.symptom).all(|it| !of_seeds.contains(&it)));
         let (mut findings, mut first) = (Vec::new(), None);
         for group in groups.values().take_while(|_| !self.session.is_stopped()) {
             let failure = *group.iter().find(|it| it.late().is_brief()).unwrap_or(&group[0]);
@@ -105,35 +110,43 @@ impl LateLines<'_> {
     fn rate_of(&self, failure: &FailedTry, group: &[&FailedTry]) -> Rate {
         let key = |it: &FailedTry| (it.case.selection.tests.clone(), it.late().line.clone(), it.late().longest);
         let failures = group.iter().filter(|it| key(it) == key(failure)).count() as u64;
-        Rate { failures, runs: self.candidates_of(failure).tries_of(failure.late()) }
+        Rate { failures, runs: self.candidates_of(failure).record_of(failure.late()).1 }
     }
 
     /// A case with the failure, if that counts. Adds to the `lines` that have produced its symptom.
     fn case_of_bug(&self, failure: &FailedTry, lines: &mut SortedSet<String>) -> anyhow::Result<Option<Case>> {
-        // No lateness explains a crash or a report, even if several lines lead to it.
-        if failure.late().is_brief() || !matches!(failure.kind, Kind::Message(_)) {
+        if failure.late().is_brief() || failure.kind == Kind::Report {
             return Ok(Some(failure.case.clone()));
         }
-        if lines.len() == 1 {
-            lines.extend(self.other_line_of(failure)?);
-        }
-        if lines.len() > 1 {
-            return Ok(None);
+        let has_crashed = failure.test.has_crashed;
+        if !has_crashed {
+            let (approach, _) = self.candidates_of(failure).record_of(failure.late());
+            if lines.len() > 1 || approach > Approach::Start {
+                return Ok(None);
+            } else if let Some(line) = self.other_line_of(failure)? {
+                lines.insert(line);
+                return Ok(None);
+            }
         }
         let test_of = |run: &Recording| run.evidence.failed_tests().next().and_then(for_experiments);
         let least = self.session.least_holds(&failure.case, |run| failure.recurs_in(run), test_of, RUNS_MAX)?;
-        log::debug!("systems: reduced a try least={:?}", least.as_ref().map(|it| (it.need, it.length, it.count)));
-        let Some(least) = least.filter(|it| it.need != Need::Delay) else { return Ok(None) };
-        let Some(point) = least.case.hold_point else { return Ok(None) };
+        let Some((point, least)) = least.and_then(|it| Some((it.case.hold_point?, it))) else {
+            return Ok(has_crashed.then(|| failure.case.clone()));
+        };
         let endless = Case { hold_point: Some(HoldPoint { length: ENDLESS, ..point }), ..least.case.clone() };
-        let mut experiments = self.session.experiments_for_verdict(1);
-        let is_bug = experiments.run(&endless)?.is_some_and(|it| !failure.recurs_in(&it.run));
-        Ok(is_bug.then_some(least.case))
+        let Some(Experiment { run, .. }) = self.session.experiments_for_verdict(1).run(&endless)? else {
+            return Ok(None);
+        };
+        // This trail begins shortly before the hold, so it shows better how the thread has come there.
+        let approach = approaches::of(run.threads.trail(), &self.harness).last().map(|it| it.approach);
+        let is_stale = least.need != Need::Delay && approach.is_some_and(|it| it <= Approach::Start);
+        log::debug!("systems: reduced a try place={} {:?} {approach:?} {:?}", least.place, least.need, run.symptom);
+        Ok((!failure.recurs_in(&run) && (has_crashed || is_stale)).then_some(least.case))
     }
 
     /// Gives the same holds to other lines, and returns the first that produces the symptom too.
     fn other_line_of(&self, failure: &FailedTry) -> anyhow::Result<Option<String>> {
-        let mut others = self.candidates_of(failure).long_lines();
+        let mut others = self.candidates_of(failure).controls();
         others.retain(|&line| line != failure.late().line);
         others.truncate(CONTROLS_MAX);
         let case = |place: usize| {

@@ -87,10 +87,12 @@ impl Finding {
         let others = self.lines.len().saturating_sub(1);
         let others = (others > 0).then(|| format!(" and {}", plural(others, "other line")));
         let test = self.test.name.replace('\n', " ");
-        let symptom = format!("  {line}{}  {test}: {}", others.unwrap_or_default(), self.test.headline().trim());
+        let headline: String = self.test.headline().trim().chars().take(HEADLINE_CHARS_MAX).collect();
+        let symptom = format!("  {line}{}  {test}: {headline}", others.unwrap_or_default());
         [symptom].into_iter().chain(self.counts.then(|| format!("      {}", self.replay))).collect()
     }
 }
 
+const HEADLINE_CHARS_MAX: usize = 160;
 const BUGS: &str = "These fail if a thread is late at one line:";
 const LATENESS: &str = "These do not count, since long holds have only made something late:";

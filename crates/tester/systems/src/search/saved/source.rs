@@ -158,8 +158,8 @@ pub(super) fn read(system: &System, path: &Path) -> Option<Vec<String>> {
     Some([""].into_iter().chain(text.lines()).chain([""]).map(line).collect())
 }
 
-/// The project's files with a name.
-fn sources(system: &System, name: &str) -> Vec<Vec<String>> {
+/// The project's files with a name, each as [`read`] gives it.
+pub(crate) fn sources(system: &System, name: &str) -> Vec<Vec<String>> {
     let project = &system.folders().source;
     let (mut folders, mut found) = (VecDeque::from([project.clone()]), Vec::new());
     for _ in 0..FOLDERS_MAX {

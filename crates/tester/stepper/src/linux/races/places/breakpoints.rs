@@ -109,9 +109,9 @@ impl Breakpoints {
         visits: &mut Traced,
         registers: &mut user_regs_struct,
     ) -> Trap {
-        let Some((place, offset)) = self.take_trap(tracee, registers) else { return Trap::Other };
+        let Some((place, _)) = self.take_trap(tracee, registers) else { return Trap::Other };
         visits.lift(tracee, self.code.site(place));
-        if self.late.as_ref().is_some_and(|it| !place.acquires && !it.heads.contains_key(&place.address)) {
+        if self.late.as_ref().is_some_and(|it| !place.acquires() && !it.heads.contains_key(&place.address)) {
             return Trap::Passed;
         }
         let Some(text) = self.describe(tracee, place.address, registers.rbp) else { return Trap::Passed };
@@ -120,10 +120,11 @@ impl Breakpoints {
             place: text,
             address: registers.rip,
             is_own: true,
-            is_in_package: !file.is_authored(file.function_with(offset)),
+            is_in_package: !file.is_users(place.address),
+            synchronisation: place.synchronisation,
             update: place.is_divisible.then(|| load_operand(tracee, registers)).flatten(),
             goroutine: file.go().map(|_| registers.r14),
-            lock: place.acquires.then(|| self.target(tracee, place, registers)).flatten(),
+            lock: place.acquires().then(|| self.target(tracee, place, registers)).flatten(),
             ..Visit::default()
         })
     }

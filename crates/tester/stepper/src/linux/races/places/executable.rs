@@ -12,8 +12,8 @@ use ovid_sorted::SortedMap;
 use super::instructions::{self, Callee, Place};
 use super::text::Site;
 use super::{describe, go, symbols};
-use crate::Focus;
 use crate::linux::races::elf::{self, Lines};
+use crate::{Focus, Synchronisation};
 
 /// A file in a process.
 #[derive(Clone)]
@@ -226,6 +226,12 @@ impl Executable {
         self.functions[function].origin == Origin::Author
     }
 
+    /// Whether an instruction comes from the user's own source. A name does not tell a dependency of C or Rust.
+    pub(super) fn is_users(&self, address: u64) -> bool {
+        let is_authored = self.function_at(address).is_some_and(|it| it.origin == Origin::Author);
+        is_authored && (self.go.is_some() || self.source_at(address).is_some_and(|it| elf::is_users_source(it.0)))
+    }
+
     pub(super) fn contains(&self, address: u64) -> bool {
         self.function_at(address).is_some()
     }
@@ -243,19 +249,21 @@ impl Executable {
         let line = match &self.go {
             Some(table) => table.describe(address),
             // A mangled name adds little to a line.
-            None => self.line_at(address, if name.starts_with('_') { "" } else { name }),
+            None => self
+                .source_at(address)
+                .map(|(file, line)| describe(file, line.into(), if name.starts_with('_') { "" } else { name })),
         };
         line.unwrap_or_else(|| format!("{address:#x} in {}", describe("", 0, name)))
     }
 
     /// Prefers the program's own line to that of a library function which was inlined there.
-    fn line_at(&self, address: u64, function: &str) -> Option<String> {
+    fn source_at(&self, address: u64) -> Option<(&str, u32)> {
         let lines = self.lines.get_or_init(|| elf::lines(&self.file)).as_ref()?;
         let mut frames = lines.find_frames(address).skip_all_loads().ok()?;
         let mut best = None;
         while let Ok(Some(frame)) = frames.next() {
             let Some((file, line)) = frame.location.and_then(|it| it.file.zip(it.line)) else { continue };
-            best = (line > 0).then(|| describe(file, line.into(), function));
+            best = (line > 0).then_some((file, line));
             if !elf::is_standard_source(file) {
                 break;
             }
@@ -276,7 +284,7 @@ impl Executable {
         *function.as_callee.get_or_init(|| {
             let (_, code) = self.code_at(function.range.start).unwrap_or_default();
             if symbols::synchronises(&function.name) {
-                Callee::Synchronises
+                Callee::Synchronises(Synchronisation::Lock)
             } else if instructions::places(&code, function.range.start, |_| Callee::Other).is_empty() {
                 Callee::Trivial
             } else {

@@ -9,6 +9,7 @@ use ovid_sorted::SortedMap;
 
 use super::describe;
 use super::instructions::Callee;
+use crate::Synchronisation;
 use crate::linux::races::elf::{Parsed, table, text_at};
 
 pub(super) struct Table {
@@ -171,9 +172,11 @@ fn classify(name: &str) -> Callee {
     {
         Callee::Cold
     } else if name.ends_with("Unlock") {
-        Callee::Releases
-    } else if in_runtime(&["chansend", "closechan", "select"]) || name.ends_with("Lock") {
-        Callee::Synchronises
+        Callee::Synchronises(Synchronisation::Unlock)
+    } else if in_runtime(&["chansend", "closechan", "select"]) {
+        Callee::Synchronises(Synchronisation::Channel)
+    } else if name.ends_with("Lock") {
+        Callee::Synchronises(Synchronisation::Lock)
     } else {
         Callee::Other
     }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use iced_x86::{Decoder, DecoderOptions, Instruction, Mnemonic, OpKind, Register};
 
 use super::text::{INT3, Site};
+use crate::Synchronisation;
 
 /// A call, an access to memory that another thread may share, or the instruction after an unlock.
 #[derive(Clone, Copy, Debug)]
@@ -16,8 +17,7 @@ pub(super) struct Place {
     pub(super) weight: u8,
     /// Whether it loads and stores without a lock, so that another CPU can come in between.
     pub(super) is_divisible: bool,
-    /// Whether it takes a lock, or uses a channel.
-    pub(super) acquires: bool,
+    pub(super) synchronisation: Option<Synchronisation>,
     pub(super) callee: Option<Callee>,
 }
 
@@ -25,14 +25,23 @@ pub(super) struct Place {
 pub(super) enum Callee {
     /// Its calls are hardly ever reached.
     Cold,
-    /// It takes a lock, or uses a channel.
-    Synchronises,
-    Releases,
+    Synchronises(Synchronisation),
     /// The program's author has written it.
     Own,
     /// It only passes a value on, like `std::move` in an unoptimised build.
     Trivial,
     Other,
+}
+
+impl Place {
+    /// Whether it takes a lock, or uses a channel.
+    pub(super) fn acquires(&self) -> bool {
+        acquires(self.synchronisation)
+    }
+}
+
+fn acquires(synchronisation: Option<Synchronisation>) -> bool {
+    synchronisation.is_some_and(|it| it != Synchronisation::Unlock)
 }
 
 /// The places in a function. None is a single byte, so no instruction begins where a breakpoint leaves a
@@ -55,16 +64,21 @@ pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) 
         let stores = is_shared
             && instruction.op0_kind() == OpKind::Memory
             && !matches!(mnemonic, Mnemonic::Cmp | Mnemonic::Test | Mnemonic::Push | Mnemonic::Call);
-        let acquires = callee == Some(Callee::Synchronises) || mnemonic == Mnemonic::Cmpxchg;
+        let synchronisation = match (callee, mnemonic) {
+            (Some(Callee::Synchronises(how)), _) => Some(how),
+            (_, Mnemonic::Cmpxchg) => Some(Synchronisation::Lock),
+            (_, Mnemonic::Xadd) => Some(Synchronisation::Unlock),
+            _ => None,
+        };
         let weight = match callee {
             _ if instruction.len() == 1 => continue,
-            _ if follows_unlock || acquires => LOCK_WEIGHT,
+            _ if follows_unlock || acquires(synchronisation) => LOCK_WEIGHT,
             Some(Callee::Cold | Callee::Trivial) => 0,
             Some(_) => 2,
             _ if stores => 4,
             _ => u8::from(is_shared),
         };
-        follows_unlock = callee == Some(Callee::Releases) || mnemonic == Mnemonic::Xadd;
+        follows_unlock = synchronisation == Some(Synchronisation::Unlock);
         if weight > 0 {
             let updates = matches!(mnemonic, Mnemonic::Add | Mnemonic::Sub | Mnemonic::Inc | Mnemonic::Dec);
             places.push(Place {
@@ -72,7 +86,7 @@ pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) 
                 first_byte: bytes[0],
                 weight,
                 is_divisible: updates && stores && !instruction.has_lock_prefix(),
-                acquires,
+                synchronisation,
                 callee,
             });
         }

@@ -22,7 +22,7 @@ pub(super) struct LateSites {
 impl LateSites {
     pub(super) fn new(file: &Executable, focus: Focus) -> Self {
         let line = file.places_in(focus);
-        let has_lock = line.iter().any(|it| it.acquires);
+        let has_lock = line.iter().any(Place::acquires);
         let is_on_line = |place: &Place| line.binary_search_by_key(&place.address, |it| it.address).is_ok();
         let [mut heads, mut of_line, mut with_locks] = [(); 3].map(|()| SortedMap::new());
         for function in (0..file.function_count()).filter(|&it| file.is_authored(it)) {
@@ -31,13 +31,13 @@ impl LateSites {
                 let previous = index.checked_sub(1).map(|it| &places[it]);
                 let pair = [Some(place), places.get(index + 1).or(previous)];
                 let pair = pair.into_iter().flatten().map(|&it| (it.address, it));
-                let is_first = if has_lock { place.acquires } else { !previous.is_some_and(is_on_line) };
+                let is_first = if has_lock { place.acquires() } else { !previous.is_some_and(is_on_line) };
                 let is_head = is_first && is_on_line(place);
                 if is_head {
                     heads.insert(place.address, *place);
                     of_line.extend(pair.clone());
                 }
-                if is_head || place.acquires {
+                if is_head || place.acquires() {
                     with_locks.extend(pair);
                 }
             }

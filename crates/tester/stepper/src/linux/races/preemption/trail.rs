@@ -159,7 +159,7 @@ impl Holds {
                 actor: visit.actor(thread_id),
                 runs_on: !visit.gil.is_empty(),
                 is_in_package: visit.is_in_package,
-                lock: visit.lock,
+                synchronisation: visit.synchronisation,
                 at_ns: threads.now_ns(),
                 place: visit.place.clone(),
                 site: visit.site(),

@@ -47,6 +47,8 @@ pub(crate) struct Pursuit {
     /// The point, and the states in which the thread has reached it.
     trap: Option<(u64, Vec<u64>)>,
     is_stepping_over: bool,
+    /// How often a thread with news has reached the point at another depth of its stack.
+    passes_elsewhere: u32,
     /// Whether the probe began after a number of rounds that the real clock has decided.
     was_interrupted: bool,
     /// Whether the point only serves to find out if a probe is worth its cost.
@@ -84,6 +86,7 @@ impl Spin {
             misses: 0,
             stops: 0,
             has_news: false,
+            stack: 0,
         }
     }
 
@@ -256,6 +259,15 @@ impl Stepper {
             return Some(Turn::Continues);
         }
         let spin = self.kernel.task_mut().spin.as_mut()?;
+        // The code after an interpreter's loop uses the same instructions as the loop.
+        if spin.has_news
+            && spin.stack != *call::sp(&mut registers)
+            && pursuit.passes_elsewhere < PASSES_ELSEWHERE_MAX
+        {
+            pursuit.passes_elsewhere += 1;
+            pursuit.is_stepping_over = true;
+            return Some(Turn::Continues);
+        }
         // An interpreter may pass the point several times before it next looks for the news.
         spin.has_news &= states.len() < HITS_MAX / 2;
         if pursuit.is_free && !spin.has_news {
@@ -306,7 +318,8 @@ impl Stepper {
         let limit = self.kernel.program.stall_limit;
         let task = self.kernel.task_mut();
         let slices = task.spin.map_or(0, |spin| spin.slices) + 1;
-        task.spin = Some(Spin::new(tracee, *call::pc(&mut registers), 0, slices));
+        let stack = *call::sp(&mut registers);
+        task.spin = Some(Spin { stack, ..Spin::new(tracee, *call::pc(&mut registers), 0, slices) });
         if slices == 1 {
             let what = if let Busy::Calibrating = busy {
                 "timed ever longer computations".to_owned()
@@ -448,6 +461,8 @@ const THOROUGH_AFTER: Duration = Duration::from_millis(200);
 const BREAKPOINT: &[u8] = arch::BREAKPOINT.0;
 /// A thread that passes its point this often in different states is making progress.
 const HITS_MAX: usize = 16;
+/// Enough for a thread of Python to end.
+const PASSES_ELSEWHERE_MAX: u32 = 200;
 const MISSES_MAX: u32 = 8;
 /// A thread that stops this often without being parked has left its loop for good.
 const STOPS_MAX: u32 = 200;

@@ -51,7 +51,6 @@ endif
 with-ovid = export OVID_BIN=$(ovid)
 grade = OVID_BIN=$(ovid) python3 grading/grading.py
 labs = commit paxos raft chain bayou
-restricted = docker-root docker-user ubuntu
 
 # Installations and builds
 
@@ -200,7 +199,7 @@ $(addprefix real-time/,$(labs)): real-time/%: $(build)
 
 platforms = tests/python/platforms.py $(ovid) --jobs 1
 platform/%: private inputs = $(call python-inputs,platforms) part:grader
-$(addprefix platform/,$(restricted)): platform/%: $(build)
+platform/docker-user: platform/%: $(build)
 	$(platforms) --shared --platforms $* --labs chatroom --parts correct
 platform/replay: $(build)
 	$(platforms) --shared --labs raft glomers --parts replay
@@ -236,7 +235,8 @@ $(chaos-tests): $(build)
 
 grader tester services:
 ifeq ($(tier),commit)
-grades = grade/chatroom $(addprefix platform/,$(restricted)) $(addprefix grade/,$(filter-out raft,$(labs)))
+# The platform with the fewest rights stands for the others, which a release has.
+grades = grade/chatroom platform/docker-user $(addprefix grade/,$(filter-out raft,$(labs)))
 real-time-grades = $(addprefix real-time/,chatroom $(labs))
 first: $(cheap-lints) build/tests lint/dependencies site lint/rust quick build/program
 busy: python/ports $(addprefix python/,$(longest-files)) ledger $(system-tests) $(grades) $(python-tests) \

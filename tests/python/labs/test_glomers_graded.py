@@ -8,6 +8,7 @@ import unittest
 from unittest import mock
 
 import packages  # noqa: F401
+import tiers
 from grading_support import CHECKOUT, InSandbox, grade
 
 from ovid_grader.judge.replay_file import ReplayFile
@@ -130,6 +131,7 @@ class VirtualTime(WithNode):
 
 @unittest.skipUnless(platform.machine() in ("x86_64", "aarch64"), "virtual time needs x86-64 or aarch64")
 class Search(WithNode):
+    @tiers.release_only
     def test_a_skipped_offset_loses_its_point_and_replays(self):
         # A cheaper own run than that of 5b, with the same search. A constant latency cannot show the mistake.
         run = "-w kafka --node-count 2 --latency 2 --rate 10000 --time-limit 1 --recovery 1"

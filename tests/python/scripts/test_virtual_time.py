@@ -464,11 +464,11 @@ class Labs(InVirtualTime):
         self.assert_repeats(["correct"], "paxos", CHECKOUT / "labs/paxos/reference", "old-leader-returns")
 
     @unittest.skipUnless(shutil.which("go"), "go is not installed")
-    @tiers.sampled
+    @tiers.release_only
     def test_go_with_a_mistake(self):
         raft = "raft", ["1-election/leader-crashes", "outdated-candidate-loses"]
         paxos = "paxos", ["catch-up-after-a-partition", "chosen-but-not-told"]
-        for lab, tests in tiers.size([raft], [raft, paxos]):
+        for lab, tests in raft, paxos:
             folder = self.folder / lab
             init = [OVID, "lab", "init", folder, "--lab", lab, "--language", "go"]
             subprocess.run(init, capture_output=True, check=True)

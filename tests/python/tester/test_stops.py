@@ -12,6 +12,7 @@ import sys
 import termios
 from pathlib import Path
 
+import tiers
 from compose_support import WithProject
 from systems import CHECKOUT, EXAMPLES, OVID, InFolder
 
@@ -432,6 +433,7 @@ class Beanstalkd(WithServer):
         self.require("beanstalkd")
         shutil.copytree(EXAMPLES / "beanstalkd", self.folder, dirs_exist_ok=True)
 
+    @tiers.release_only
     def test_a_stripped_program_gives_the_cause_without_names_and_lines(self):
         programs = self.folder / "bin"
         programs.mkdir()

@@ -167,12 +167,13 @@ class Properties(Bank):
             found = self.ovid("--seed", 1, status=1)
             self.assertRegex(found, f'(?s)The assertion "money" {text}.* on n1.*"n":7.* 0.0 virtual seconds')
 
+    @tiers.sampled
     def test_faults_are_aimed_at_a_rare_assertion(self):
         self.write('run = "./audit"', '["pause"]', "./bank & ./leaser")
         self.put("leaser", LEASER)
         self.assertIn('"the lease holds" is false', self.ovid("--seeds", 12, "--shrink-limit", 0, status=1))
         self.edit("leaser", 'state("sometimes", True, "the lease is renewed")', "pass")
-        self.ovid("--seeds", 12, status=0)
+        self.ovid("--seeds", tiers.size(2, 12), status=0)
 
     def test_a_record_is_read_even_if_the_file_is_replaced_or_malformed(self):
         replace = (

@@ -36,6 +36,8 @@ from ovid_grader.sandbox.system_results import REPORT, STORE
 NO_MODULE = re.compile(r"No module named '?(\w+)")
 # What a suite needs to find its compiler or its modules, as the build does.
 OF_TOOLCHAINS = ("GOROOT", "GO111MODULE", "DOTNET_ROOT", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN", "NODE_PATH")
+# `--limit` is generous for one run, and a program that never ends must not get it for each try.
+TRIES_PER_LIMIT = 10
 NO_FILE = re.compile(r"not found|No such file")
 
 
@@ -71,8 +73,8 @@ class SystemTester(Tester):
         return self._attempt(case, self.wants_call_log(case), visit)
 
     def has_several_runs(self, case: Case) -> bool:
-        """Whether the test has further seeds, or crash points."""
-        return isinstance(case, SystemCase) and (case.seeds > 1 or case.crash_points > 0)
+        """Whether the test has further seeds, crash points, or tries of late lines."""
+        return isinstance(case, SystemCase) and (case.seeds > 1 or case.crash_points + case.late_tries > 0)
 
     def reconsider(self, case: Case, attempt: Attempt) -> Attempt:
         """Asks Linux about a test that is only a suite, and then tries it after the tests before it."""
@@ -101,7 +103,7 @@ class SystemTester(Tester):
         is_of_suite = case.test is not None and case.test not in self._lab.outline_of(case).cases
         if case.is_together or not is_of_suite or not any(name.endswith(".py") for name in names):
             return alone
-        whole = self._attempt(replace(case, is_together=True), logs_calls=False)
+        whole = self._attempt(replace(case, is_together=True, late_tries=0), logs_calls=False)
         is_better = whole.correct or (whole.credit, whole.extra) > (alone.credit, alone.extra)
         if not is_better or (case.seed is not None and not self._never_passes(case, SEEDS)):
             whole.drop_traces()
@@ -117,6 +119,10 @@ class SystemTester(Tester):
     def _attempt(self, case: Case, logs_calls: bool, visit: Visit = NO_VISIT) -> Attempt:
         if not isinstance(case, SystemCase):
             return Attempt.unavailable("this lab runs only its own tests")
+        if case.late_tries and case.is_together:
+            return Attempt.unavailable(
+                '"late tries" in lab.json needs tests that run alone, and this one cannot'
+            )
         tree = self._trees.get(case.has_hidden_files)
         if isinstance(tree, BuildFailed):
             return Attempt(False, 0.0, [tree.finding])
@@ -128,7 +134,9 @@ class SystemTester(Tester):
                 + ["--syscall-log"] * logs_calls
                 + visit.flags.words()
             )
-            run = self._run(case, tree, flags, visit.limits(self.settings.limits), visit)
+            run = self._run(
+                case, tree, flags, visit.limits(_with_time_for_tries(self.settings.limits, case)), visit
+            )
             attempt = system_verdict.judge(case, run, self._lab)
             attempt = self._with_evidence(case, attempt, run) if visit is NO_VISIT else attempt
             attempt.traces = self._own_files(case, run) if visit is NO_VISIT else run.folder
@@ -243,6 +251,12 @@ class SystemTester(Tester):
         if copy := self.new_trace_folder():
             shutil.copytree(run.folder, copy, dirs_exist_ok=True)
         return copy
+
+
+def _with_time_for_tries(limits: Limits, case: SystemCase) -> Limits:
+    if limits.seconds is None or case.one_run:
+        return limits
+    return replace(limits, seconds=limits.seconds * (1 + case.late_tries / TRIES_PER_LIMIT))
 
 
 def _import_flags(lab: SystemLab, submission: Submission) -> list[str]:

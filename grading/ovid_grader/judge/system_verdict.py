@@ -127,7 +127,7 @@ def _shown_run(report: dict[str, Any]) -> tuple[str, ...]:
         return ()
     seed = report["shown"]["seed"]
     flags: list[str] = next((each.get("flags", []) for each in report["seeds"] if each["seed"] == seed), [])
-    return f"--seed={seed}", *flags
+    return f"--seed={seed}", *report["shown"].get("flags", flags)
 
 
 def _of_report(attempt: Attempt, case: SystemCase, run: Run, lab: SystemLab) -> Attempt:

@@ -46,6 +46,7 @@ KEYS = {
     "sources",
     "tests",
     "seeds",
+    "late tries",
     "shared",
     "images",
     "bases",
@@ -55,7 +56,7 @@ KEYS = {
     "weights",
     "reported",
 }
-KEYS_OF_TEST = {"system", "test", "seeds", "crash points", "together", "max"}
+KEYS_OF_TEST = {"system", "test", "seeds", "crash points", "late tries", "together", "max"}
 # A test's name becomes that of a folder.
 NAME_BYTES_MAX = 200
 # The keys of [test] with other commands than a suite.
@@ -81,6 +82,7 @@ class SystemCase(Case):
     test: str | None = None  # in the suite; None for the verdict on the whole file
     seeds: int = 1
     crash_points: int = 0
+    late_tries: int = 0
     has_hidden_files: bool = False  # even if --show-hidden makes it visible
     is_together: bool = False  # whether one run of the whole suite decides all such tests
     is_mark: bool = False  # whether a script gives it a score
@@ -97,10 +99,9 @@ class SystemCase(Case):
     def arguments(self) -> list[str]:
         """The flags of `ovid test` that define this test."""
         selection = [] if self.test is None or self.is_together else [f"--test={self.test}"]
-        return [
-            *selection,
-            *(self.one_run or [f"--seeds={self.seeds}", f"--crash-points={self.crash_points}"]),
-        ]
+        search = [f"--seeds={self.seeds}", f"--crash-points={self.crash_points}"]
+        search += [f"--late-tries={self.late_tries}"] if self.late_tries else []
+        return [*selection, *(self.one_run or search)]
 
     def entry(self) -> dict[str, object]:
         """The test as lab.json has it."""
@@ -109,6 +110,7 @@ class SystemCase(Case):
             "test": self.test,
             "seeds": self.seeds,
             "crash points": self.crash_points,
+            **({"late tries": self.late_tries} if self.late_tries else {}),
             **({"together": True} if self.is_together else {}),
             **({"max": self.maximum} if self.is_mark else {}),
         }
@@ -408,17 +410,17 @@ def _with_points(lab: SystemLab, cases: list[SystemCase]) -> list[SystemCase]:
 
 def _listed_cases(lab: SystemLab, listing: Listing) -> list[SystemCase]:
     """The tests of the suite, and then the cases of the system file."""
-    seeds, public = _count(lab.settings, "seeds", 1, 1), lab.outline(FILE, lab.files)
+    public = lab.outline(FILE, lab.files)
     cases: dict[str, SystemCase] = {}
     is_together = _flag(lab.settings, "together", False)
     for test in listing.tests:
-        case = _case(_as_name(test.name), {"test": test.name, "together": is_together}, seeds)
+        case = _case(_as_name(test.name), {"test": test.name, "together": is_together}, lab.settings)
         case.is_only_in_hidden_files = test.needs_hidden_files
         cases[case.name] = case
     if listing.needs_whole:
-        cases[WHOLE] = _case(WHOLE, {}, seeds)
+        cases[WHOLE] = _case(WHOLE, {}, lab.settings)
     for name in {**public.cases, **lab.outline(FILE, lab.files | lab.hidden_files).cases}:
-        cases[name] = _case(name, name, seeds)
+        cases[name] = _case(name, name, lab.settings)
         cases[name].is_only_in_hidden_files = name not in public.cases
     for case in cases.values():
         case.visibility = "hidden" if case.is_only_in_hidden_files else "visible"
@@ -471,12 +473,14 @@ def _definitions(lab: SystemLab, system: str) -> list[dict[str, str]]:
 
 
 def _cases(lab: SystemLab) -> list[SystemCase]:
-    entries, seeds = lab.settings.get("tests"), _count(lab.settings, "seeds", 1, 1)
+    entries = lab.settings.get("tests")
     if entries is None:
         entries = [name for tests in _definitions(lab, FILE) for name in tests] or {WHOLE: {}}
     if isinstance(entries, list):
         entries = {str(name): name for name in entries}
-    cases = [_case(name, entry, seeds) for name, entry in tables.entries(entries, None, "tests").items()]
+    cases = [
+        _case(name, entry, lab.settings) for name, entry in tables.entries(entries, None, "tests").items()
+    ]
     definitions = {system: _definitions(lab, system) for system in {case.system for case in cases}}
     for case in cases:
         case.is_together |= _flag(lab.settings, "together", False) and case.test is not None
@@ -513,7 +517,7 @@ def _check_hidden_versions(lab: SystemLab) -> None:
                 )
 
 
-def _case(name: str, entry: object, seeds: int) -> SystemCase:
+def _case(name: str, entry: object, settings: dict[str, Any]) -> SystemCase:
     # The name becomes a folder for the files of a run.
     if not lab_files.is_inside(name) or name != printable(name):
         raise ValueError(f"{name!r} cannot be the name of a test")
@@ -521,7 +525,9 @@ def _case(name: str, entry: object, seeds: int) -> SystemCase:
     case = SystemCase(name, "", "", "", system=values.get("system", FILE), test=values.get("test"))
     if not isinstance(case.system, str) or not isinstance(case.test, (str, type(None))):
         raise ValueError(f'{name}: "system" and "test" must be strings')
-    case.seeds, case.crash_points = _count(values, "seeds", seeds, 1), _count(values, "crash points", 0, 0)
+    case.seeds = _count(values, "seeds", _count(settings, "seeds", 1, 1), 1)
+    case.late_tries = _count(values, "late tries", _count(settings, "late tries", 0, 0), 0)
+    case.crash_points = _count(values, "crash points", 0, 0)
     # The records of a class know a test by this command, so it always names the test.
     case.script = shlex.join(["ovid", "test", case.system, *case.arguments()])
     case.is_together = _flag(values, "together", False) and case.test is not None

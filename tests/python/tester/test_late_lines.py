@@ -8,7 +8,6 @@ from systems import CHECKOUT, InFolder
 
 DESKS = CHECKOUT / "tests/systems/late"
 ON_DUTY, PANICS = "TestOnlyTheDeskOnDutyIssuesTickets", "TestNoDeskPanics"
-# Hundreds of lines run before the test looks, so the scattered holds of a seed delay it as much as the worker.
 RECEIPT = """import queue, threading, unittest
 class Shop(unittest.TestCase):
     def test_an_order_is_booked_when_it_has_its_receipt(self):
@@ -23,6 +22,7 @@ class Shop(unittest.TestCase):
     def test_without_threads(self):
         pass
 """
+# The first test is usually over before the second begins.
 VARIABLE = """#[test]
 fn it_is_metric_by_default() {
     std::env::remove_var("UNITS");
@@ -30,7 +30,7 @@ fn it_is_metric_by_default() {
 }
 
 #[test]
-fn a_variable_chooses_the_units() {
+fn the_variable_chooses_the_units() {
     std::env::set_var("UNITS", "imperial");
     assert!(std::env::var("UNITS").is_ok());
     std::env::remove_var("UNITS");
@@ -51,7 +51,9 @@ class Desks(InFolder):
         self.stale = next(f"desk.go:{at}" for at, line in enumerate(lines, 1) if "STALE" in line)
 
     def search(self, test, *words, status, **variables):
-        return self.report("--seeds", 10, "--test", test, *words, "--", "go", "test", status=status, **variables)
+        return self.report(
+            "--seeds", 10, "--test", test, *words, "--", "go", "test", status=status, **variables
+        )
 
     def test_a_long_hold_shows_a_stale_check_whose_saved_failure_passes_only_after_the_fix(self):
         report = self.search(ON_DUTY, status=1, OVID_SAVED_FAILURES="on")
@@ -82,6 +84,10 @@ class Desks(InFolder):
         self.assertRegex(text, r"lines tried with a late thread +\d+ of \d+, in \d+ runs")
         self.assertRegex(text, r"These do not count.*\n  desk.go:\d+.*late: no ticket")
 
+    def test_a_count_that_grows_with_the_hold_is_only_mentioned(self):
+        report = self.search("TestATicketTakesFewPolls", status=0)
+        self.assertRegex(findings(report, False)[0]["test"]["message"], r"\d+ polls")
+
     def test_a_panic_is_named_among_many_goroutines(self):
         report = self.search(PANICS, "--shrink-limit=0", status=1, GOTRACEBACK="all")
         (bug,) = findings(report, True)
@@ -98,6 +104,8 @@ class BriefHolds(InFolder):
         self.put("test_shop.py", RECEIPT)
         words = ["--seeds", 2, "--budget", 200, "--shrink-limit=0", "--", sys.executable, "-m", "unittest"]
         report = self.report(*words, status=1)
+        (bug,) = findings(report, True)
+        self.assertEqual(bug["lines"], ["test_shop.py:7"])
         self.assertEqual({it.partition(":")[0] for it in report["late_lines"]["tries"]}, {"test_shop.py"})
         self.check_replay(report["shown"])
 

@@ -37,6 +37,10 @@ func (d *Desk) issue() {
 	}
 }
 
+func (d *Desk) IssueSoon() {
+	go d.issue()
+}
+
 func (d *Desk) BeginShift(shift int, isOnDuty bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -29,10 +29,10 @@ mod shape;
 
 pub use ovid_stepper::{
     BOOT_NS, Command, Costs, Coverage, CoveredLine, Discard, DiskUse, EPOCH_NS, Error, FileAttributes, Files,
-    FixedHasher, Focus, Frame, Hold, HoldPoint, Host, Image, Incident, IncidentKind, Lateness, Mount, MountSource,
-    Notice, Ports, PowerLoss, Preemption, Program, Randomness, Resource, Root, RootMount, Seconds, Share,
-    Sighting, SourceLine, StartupCache, Strategy, Synchronisation, Stream, UserLimits, Variation, Work, allow_children,
-    coarse_now, pin_thread, user_limits, without_session,
+    FixedHasher, Focus, Frame, Hold, HoldPoint, Host, Image, Incident, IncidentKind, Lateness, Mount,
+    MountSource, Notice, Ports, PowerLoss, Preemption, Program, Randomness, Resource, Root, RootMount,
+    Seconds, Share, Sighting, SourceLine, StartupCache, Strategy, Stream, Synchronisation, UserLimits,
+    Variation, Work, allow_children, coarse_now, pin_thread, user_limits, without_session,
 };
 
 pub use self::call_log::{CallLog, Comparison};

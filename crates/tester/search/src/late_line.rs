@@ -46,7 +46,8 @@ impl FromStr for LateLine {
     type Err = &'static str;
 
     fn from_str(mut text: &str) -> Result<Self, Self::Err> {
-        let mut late = Self { line: String::new(), longest: Self::LONGEST, from: Time::ZERO, variant: 1 };
+        let mut late =
+            Self { line: String::new(), longest: Self::LONGEST, from: Time::ZERO, variant: Lateness::RANDOM };
         // The name of a file may have commas too, but the line's number comes after them.
         while let Some((rest, setting)) = text.rsplit_once(',').filter(|(_, it)| !it.contains(':')) {
             match setting.split_once('=').ok_or(EXPECTED)? {
@@ -78,7 +79,8 @@ impl fmt::Display for LateLine {
 
 const BRIEF_HOLDS_MAX: u64 = 4;
 const SECONDS_MAX: Duration = Duration::from_secs(3600);
-const EXPECTED: &str = "expected a line, with holds of at most an hour, such as raft.go:123,for=2,at=1.5,try=7";
+const EXPECTED: &str =
+    "expected a line, with holds of at most an hour, such as raft.go:123,for=2,at=1.5,try=7";
 
 #[cfg(test)]
 mod tests {
@@ -89,8 +91,10 @@ mod tests {
         for text in ["raft.go:123,for=2,try=7", "a,b=c.py:1,for=0.004,at=1.5,try=0"] {
             assert_eq!(text.parse::<LateLine>().unwrap().to_string(), text);
         }
-        assert_eq!("src/raft.go:12".parse::<LateLine>().unwrap().to_string(), "raft.go:12,for=2,try=1");
-        for wrong in ["", "raft.go", "raft.go:0", ":3", "a.go:1,", "a.go:1,for=0", "a.go:1,for=9999", "a.go:1,x=1"] {
+        assert_eq!("src/raft.go:12".parse::<LateLine>().unwrap().to_string(), "raft.go:12,for=2,try=2");
+        for wrong in
+            ["", "raft.go", "raft.go:0", ":3", "a.go:1,", "a.go:1,for=0", "a.go:1,for=9999", "a.go:1,x=1"]
+        {
             assert!(wrong.parse::<LateLine>().is_err(), "{wrong}");
         }
     }

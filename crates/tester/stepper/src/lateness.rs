@@ -14,12 +14,19 @@ pub struct Lateness {
     pub from_ns: u64,
     /// The longest hold.
     pub longest: Duration,
-    /// With 0, each visit gets the longest hold, unless another thread is held. Any other number chooses the
-    /// visits and the lengths, together with the seed.
+    /// One of the constants, or a higher number, which chooses the visits and the lengths with the seed.
     pub variant: u64,
 }
 
 impl Lateness {
+    /// Each visit gets the longest hold, unless another thread is held.
+    pub const EACH_VISIT: u64 = 0;
+    /// The same, and threads that are started together begin in the reverse order. Otherwise a short test may
+    /// be over before the one beside it has reached the line.
+    pub const REVERSED: u64 = 1;
+    /// The first of the others.
+    pub const RANDOM: u64 = 2;
+
     /// It has no effect on the steps that begin before this time.
     pub fn effective_from_ns(&self) -> u64 {
         self.from_ns.saturating_sub(crate::STEP_NS_MAX)

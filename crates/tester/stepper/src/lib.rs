@@ -43,7 +43,6 @@ mod files;
 mod focus;
 mod hash;
 mod hold_point;
-mod lateness;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
     path = "host/absent.rs"
@@ -55,6 +54,7 @@ mod incident;
     path = "inherited/absent.rs"
 )]
 mod inherited;
+mod lateness;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
     path = "absent.rs"
@@ -96,10 +96,10 @@ pub use self::files::{Files, Image};
 pub use self::focus::{Focus, SourceLine};
 pub use self::hash::FixedHasher;
 pub use self::hold_point::{HoldPoint, Sighting, Synchronisation};
-pub use self::lateness::Lateness;
 pub use self::host::supervise;
 pub use self::incident::{Incident, IncidentKind};
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
+pub use self::lateness::Lateness;
 pub use self::linux::{
     Gdb, Keyboard, StartupCache, Stepper, allow_children, coarse_now, pin_thread, user_limits,
 };

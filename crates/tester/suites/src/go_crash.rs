@@ -1,5 +1,5 @@
-//! Finds why a Go program has crashed. The stacks of all its goroutines may follow, and would push that out of
-//! the last lines that a message quotes.
+//! Finds why a Go program has crashed. The stacks of all its goroutines may follow, and would push that out
+//! of the last lines that a message quotes.
 
 use ovid_shell::excerpt;
 
@@ -8,10 +8,8 @@ use crate::output::Output;
 /// From the reason to the end of the first goroutine's stack, if the program has crashed.
 pub(crate) fn find(errors: &Output) -> Option<String> {
     let (mut lines, mut has_stack) = (Vec::new(), false);
-    for line in errors.lines() {
-        if lines.is_empty() && !is_first_line(&line) {
-            continue;
-        } else if has_stack && line.is_empty() || lines.len() == LINES_MAX {
+    for line in errors.lines().skip_while(|line| !is_first_line(line)).take(LINES_MAX) {
+        if has_stack && line.is_empty() {
             break;
         }
         has_stack |= line.starts_with("goroutine ");
@@ -20,12 +18,18 @@ pub(crate) fn find(errors: &Output) -> Option<String> {
     has_stack.then(|| excerpt(&lines.join("\n")))
 }
 
-/// A timeout is no crash, and only all goroutines together explain it.
-pub(crate) fn is_first_line(line: &str) -> bool {
+/// Whether a line says why the runtime has ended a program.
+pub(crate) fn is_reason(line: &str) -> bool {
     ["panic: ", "fatal error: "].iter().any(|it| line.starts_with(it))
+}
+
+/// A hang is no crash, and only all goroutines together explain it.
+fn is_first_line(line: &str) -> bool {
+    is_reason(line)
         && !["panic: test timed out", "fatal error: all goroutines"].iter().any(|it| line.starts_with(it))
 }
 
+/// The exit status after either.
 pub(crate) const STATUS: i32 = 2;
 const LINES_MAX: usize = 25;
 

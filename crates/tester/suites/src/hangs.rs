@@ -80,7 +80,12 @@ mod tests {
     use crate::reading::Outcome::{Failed, Passed};
 
     fn running(test: &str, seconds: u64) -> Stretch<'_> {
-        Stretch { test, from: ovid_agent::time::Time::ZERO, length: Duration::from_secs(seconds), has_ended: false }
+        Stretch {
+            test,
+            from: ovid_agent::time::Time::ZERO,
+            length: Duration::from_secs(seconds),
+            has_ended: false,
+        }
     }
 
     fn seed(tests: &[(&str, Outcome, u64)]) -> Durations {

@@ -26,6 +26,7 @@ mod go_json;
 mod go_plan;
 mod gradescope;
 mod hangs;
+mod headline;
 mod java;
 mod junit;
 mod libtest;

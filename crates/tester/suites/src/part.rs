@@ -5,11 +5,11 @@ use std::{fs, io};
 
 use ovid_shell::{Command, Ending};
 
+use crate::go_crash;
 use crate::output::Output;
 use crate::reading::{Distinct, Failure, OVERALL, Outcome, Reading, TestResult, failed_tests};
 use crate::runner::{self, Format};
 use crate::slots::{self, Template};
-use crate::go_crash;
 use crate::{
     FOLDER, Suite, automake, ctest, go, go_plan, gradescope, java, junit, libtest, nextest, reporters, tap,
     verdicts,

@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 use ovid_shell::{Ending, excerpt};
 use serde::{Deserialize, Serialize};
 
-use crate::go_crash;
+use crate::{go_crash, headline};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct TestResult {
@@ -142,8 +142,7 @@ impl TestResult {
 
     /// The one line of its message that says the most.
     pub fn headline(&self) -> &str {
-        let crash = self.message.lines().find(|line| go_crash::is_first_line(line));
-        crash.or(self.message.lines().next_back()).unwrap_or_default()
+        headline::of(&self.message)
     }
 }
 
@@ -258,6 +257,10 @@ impl Reading {
         let has_ended = ending.code.map_or(how.starts_with("killed by SIG"), |code| code != go_crash::STATUS);
         let has_crashed = has_ended || crash.is_some();
         for name in self.unfinished.iter().cloned() {
+            // What came before the start of a test of Go belongs to the others.
+            let output = output
+                .rsplit_once(&format!("=== RUN   {name}\n"))
+                .map_or_else(|| output.clone(), |it| format!("\n{}", it.1));
             let message = format!("The suite gave {how}, so the test did not finish.{waits}{output}");
             self.tests.push(TestResult { has_crashed, ..TestResult::new(name, Outcome::Failed, message) });
         }

@@ -12,14 +12,13 @@ use clap::Args;
 use clap::builder::ArgPredicate;
 use ovid_cluster::{Kind, NodeFiles, Room, SECONDS_MAX};
 use ovid_search::{
-    DebugArgs, LateLine, Machine, Measured, Numbers, Reseed, RunHash, Scope, Seeds, Selection, Settings, Shard,
+    DebugArgs, LateLine, Machine, Measured, Numbers, Reseed, RunHash, Seeds, Selection, Settings, Shard,
 };
 use ovid_shell::{self as shell, quoted};
 
 use self::saved::SavedArgs;
 use crate::file::date;
 use crate::file::{Permissions, System, implied};
-use crate::run::machines;
 use crate::schedule::crash_point::CrashPoint;
 use crate::schedule::gap_faults::GapFault;
 
@@ -47,8 +46,8 @@ pub struct SystemArgs {
     /// The first seed [default: 1]
     #[arg(long, group = "one_run")]
     pub(crate) seed: Option<u64>,
-    /// End with the first run that finishes after this much real time, in seconds. A suite spends what its seeds
-    /// leave on threads that are late at one line
+    /// End with the first run that finishes after this much real time, in seconds. A suite spends what its
+    /// seeds leave on threads that are late at one line
     #[arg(long, value_name = "SECONDS")]
     pub(crate) budget: Option<u32>,
     /// How long faults are injected, in virtual seconds [default: as in the file]
@@ -118,6 +117,10 @@ pub struct SystemArgs {
     /// many as a budget of work allows, or 0 for a Compose project without a test]
     #[arg(long, value_name = "COUNT", help_heading = "The search")]
     pub(crate) crash_points: Option<usize>,
+    /// The most runs of a plain suite with threads that are late at one line [default: as many as half the
+    /// work of the seeds or --budget allows, or 0 for one seed]
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["holds", "late_line"], help_heading = "The search")]
+    pub(crate) late_tries: Option<usize>,
     /// The counted work to spend on shrinking a failure, in seconds of an ordinary core. Finding its cause
     /// may take one run for every two of them [default: 60, or 0 for one run]
     #[arg(long, value_name = "SECONDS", help_heading = "The search")]
@@ -314,11 +317,14 @@ impl SystemArgs {
             && self.only_faults.is_none()
             && !self.syscall_log
             && !GapFault::all(&system).is_empty();
-        system.tries_lines = self.seed_count() > 1
-            && machines::scope(&system) == Scope::Suite
-            && self.holds.is_none()
-            && system.has_default_holds()
-            && !self.syscall_log;
+        let is_plain = system.is_plain_suite() && !system.has_servers();
+        ensure!(
+            is_plain || self.late_tries.is_none_or(|count| count == 0),
+            "--late-tries needs a suite without servers, faults or further commands"
+        );
+        let is_search = self.seed_count() > 1 && !self.for_grader && !self.syscall_log;
+        let has_tries = is_search && self.holds.is_none() && system.has_default_holds();
+        system.tries_lines = is_plain && self.late_tries.map_or(has_tries, |count| count > 0);
         if !self.lab_files.is_empty() {
             system.test.watch_imports(&self.lab_files);
         }

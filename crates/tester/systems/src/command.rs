@@ -1,7 +1,7 @@
 //! What `ovid test` does, from its flags to its exit status.
 //!
-//! It prepares the [`folders`] and takes the [`container_count`], runs the saved failures and the [`seeds`], and
-//! judges a suite's [`flakiness`]. With a flag for [`debugging`], a person visits one run instead.
+//! It prepares the [`folders`] and takes the [`container_count`], runs the saved failures and the [`seeds`],
+//! and judges a suite's [`flakiness`]. With a flag for [`debugging`], a person visits one run instead.
 
 mod container_count;
 mod debugging;
@@ -20,7 +20,7 @@ use anyhow::{Context as _, ensure};
 use ovid_checkers::history::Validity;
 use ovid_engine::FixedHasher;
 use ovid_images::image;
-use ovid_search::{Reached, Scratch, Shard, digest_of_files};
+use ovid_search::{Found, Reached, Scratch, Shard, Symptom, digest_of_files};
 use ovid_shell::parent;
 use ovid_suites::Catalog;
 
@@ -145,24 +145,17 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     let (checks, recurrence) = saved::check_all(args, session)?;
     let (mut summaries, mut runs, mut remarks) = (Vec::new(), None, Vec::new());
     let (mut reached, mut tally) = (Reached::default(), Tally::default());
-    let mut lines = LateLines::new(session, seeds.first, seeds.shard);
+    let mut lines = LateLines::new(args, session);
     if !args.saved.replaces_seeds()
         && recurrence.as_ref().is_none_or(|it| seeds::continues_after(session, args, &it.run))
     {
-        let (all, recording, repeated) = if args.seed_count() == 1 {
-            let (recording, repeated) = run_one(args, session, &mut remarks)?;
-            if args.coverage.is_some() {
-                reached = session.measure(&recording.case)?;
-            }
-            (vec![summarise(&recording)], recording, repeated)
+        let found;
+        (found, tally) = if args.seed_count() == 1 {
+            (single_seed(args, session, &mut lines, summarise, &mut remarks)?, Tally::default())
         } else {
-            let found;
-            (found, tally) = seeds::search(args, session, &mut lines, summarise)?;
-            reached = found.reached;
-            (found.summaries, found.shown, found.repeated)
+            seeds::search(args, session, &mut lines, summarise)?
         };
-        summaries = all;
-        runs = Some((recording, repeated));
+        (summaries, reached, runs) = (found.summaries, found.reached, Some((found.shown, found.repeated)));
     }
     let with_breakpoint = recurrence
         .as_ref()
@@ -174,10 +167,11 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         Some(shown) => flakiness::judge(args, session, shown, &mut summaries)?,
         None => Default::default(),
     };
-    let has_failed =
-        |run: &Recording| run.validity == Validity::Invalid || run.evidence.linux_differs.is_some();
-    let failed = summaries.iter().filter(|it| it.valid == Validity::Invalid);
-    let (late_lines, confirmed) = lines.conclude(args, &failed.flat_map(|it| &it.symptom).collect::<Vec<_>>())?;
+    if args.budget.is_none() && !ranking.is_empty() {
+        // A test whose failures the ranking has excused may also have a real bug.
+        seeds::finish_lines(args, &mut lines, &mut summaries, None)?;
+    }
+    let (late_lines, confirmed) = lines.conclude(args, &symptoms_of(&summaries))?;
     let mut rate = None;
     if let Some(confirmed) = confirmed.filter(|_| !runs.as_ref().is_some_and(|(run, _)| has_failed(run))) {
         (runs, rate) = (Some((confirmed.run, confirmed.repeated)), Some(confirmed.rate));
@@ -210,6 +204,15 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     Ok(outcome.validity())
 }
 
+fn has_failed(run: &Recording) -> bool {
+    run.validity == Validity::Invalid || run.evidence.linux_differs.is_some()
+}
+
+/// Those that fail their seeds.
+fn symptoms_of(summaries: &[Summary]) -> Vec<&Symptom> {
+    summaries.iter().filter(|it| it.valid == Validity::Invalid).flat_map(|it| &it.symptom).collect()
+}
+
 /// A failure of the sweep, or of an experiment, counts as one seed's.
 fn rate_of(failed: &Recording, summaries: &[Summary]) -> saved::Rate {
     let failures = summaries.iter().filter(|it| it.symptom.is_some() && it.symptom == failed.symptom).count();
@@ -229,6 +232,21 @@ fn chosen_case(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Case>
         case.schedule.entries.push(entry);
     }
     Ok(case)
+}
+
+/// What a search of only one seed finds.
+fn single_seed(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    lines: &mut LateLines<'_>,
+    summarise: impl Fn(&Recording) -> Summary,
+    remarks: &mut Vec<String>,
+) -> anyhow::Result<Found<Summary, Recording>> {
+    let (shown, repeated) = run_one(args, session, remarks)?;
+    let reached = if args.coverage.is_some() { session.measure(&shown.case)? } else { Reached::default() };
+    let mut summaries = vec![summarise(&shown)];
+    seeds::finish_lines(args, lines, &mut summaries, None)?;
+    Ok(Found { summaries, shown, repeated, reached })
 }
 
 /// Returns the run that the flags name, and its rerun.

@@ -60,7 +60,8 @@ pub(crate) fn is_last_excused(
 
 /// Call this once, when the seeds and the tries are over.
 pub(crate) fn limit_hangs(session: &Session<'_>, summaries: &[Summary], lines: &LateLines<'_>) {
-    let durations: Vec<_> = summaries.iter().map(|it| &it.evidence.durations).chain(lines.durations()).collect();
+    let durations: Vec<_> =
+        summaries.iter().map(|it| &it.evidence.durations).chain(lines.durations()).collect();
     let has_passed = |test: &str| {
         let mut results = summaries.iter().flat_map(|it| it.tests.shared());
         results.any(|it| it.name == test && it.outcome == Outcome::Passed)

@@ -1,6 +1,8 @@
 //! Runs the seeds of a search. Between their blocks, a system with faults gets its sweep, and a plain suite
 //! gets tries of late lines.
 
+use std::time::Instant;
+
 use ovid_checkers::history::Validity;
 use ovid_search::{Found, real_now};
 use ovid_suites::Outcome;
@@ -43,18 +45,29 @@ pub(super) fn search(
         let later = session.search(&rest, &summarise, |_| true, None)?;
         found.summaries.extend(later.summaries);
     }
-    take_offers(lines, &mut found.summaries);
-    let has_failed = found.summaries.iter().any(|it| it.valid != Validity::Valid);
-    match seeds.budget {
-        _ if !found.shown.is_complete || args.fail_fast && has_failed => {}
-        Some(budget) => lines.run_until(began + budget)?,
-        None => {
-            let tests = found.summaries.iter().flat_map(|it| it.tests.shared());
-            lines.leave_out(&tests.filter(|it| it.outcome == Outcome::Failed).map(|it| it.name.clone()).collect());
-            lines.resume(None)?;
-        }
+    if found.shown.is_complete {
+        finish_lines(args, lines, &mut found.summaries, seeds.budget.map(|budget| began + budget))?;
     }
     Ok((found, between.sweep.tally()))
+}
+
+/// Makes the tries that are left when the seeds are over. Without a deadline, those of failed tests are left
+/// out.
+pub(super) fn finish_lines(
+    args: &SystemArgs,
+    lines: &mut LateLines<'_>,
+    summaries: &mut [Summary],
+    deadline: Option<Instant>,
+) -> anyhow::Result<()> {
+    take_offers(lines, summaries);
+    if args.fail_fast && summaries.iter().any(|it| it.valid != Validity::Valid) {
+        return Ok(());
+    } else if deadline.is_none() {
+        let tests =
+            summaries.iter().filter(|it| it.valid != Validity::Valid).flat_map(|it| it.tests.shared());
+        lines.leave_out(tests.filter(|it| it.outcome == Outcome::Failed).map(|it| it.name.clone()).collect());
+    }
+    lines.finish(deadline)
 }
 
 fn take_offers(lines: &mut LateLines<'_>, summaries: &mut [Summary]) {

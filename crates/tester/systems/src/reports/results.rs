@@ -37,6 +37,9 @@ pub(crate) struct Shown {
     pub(crate) cause: Option<Cause>,
     faults: Vec<String>,
     replay: String,
+    /// Those of its flags that select a try of a late line. A seed's own are in its summary.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    flags: Vec<String>,
     hash: String,
     /// `None` if the second run did not finish.
     repeatable: Option<bool>,
@@ -131,6 +134,7 @@ pub(crate) fn write(
         cause,
         faults: faults.iter().map(|fault| fault.trim().to_owned()).collect(),
         replay,
+        flags: replay::flags_of_try(session.subject, &recording.case),
         hash: format!("{:016x}", recording.hash),
         repeatable: repeated.filter(|it| it.is_complete).map(|it| it.hash == recording.hash),
         page: page.display().to_string(),

@@ -214,7 +214,10 @@ impl Outcome {
         );
         rows.extend((!self.sweep.is_empty()).then(|| ("gaps between calls tried", self.sweep.summary())));
         rows.extend(self.sweep.summary_of_overlapping().map(|text| ("gaps tried during a fault", text)));
-        rows.extend((!self.late_lines.is_empty()).then(|| ("lines tried with a late thread", self.late_lines.summary())));
+        rows.extend(
+            (!self.late_lines.is_empty())
+                .then(|| ("lines tried with a late thread", self.late_lines.summary())),
+        );
         let restarts = all().map(|it| it.restarts).sum::<usize>();
         rows.extend((restarts > 0).then(|| ("restarts after an exit", restarts.to_string())));
         let allowed = all().map(|it| it.allowed_failures).sum::<usize>();

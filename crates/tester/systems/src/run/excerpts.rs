@@ -1,8 +1,8 @@
 //! Runs only the [`Excerpt`](ovid_search::Excerpt) of a plain suite that an experiment on holds needs.
 //!
-//! Such experiments differ only in their last holds, or in their late lines. The engine learns of those just before they matter, and
-//! is saved there, so the journal lets the next experiment continue from that snapshot. The run ends when the
-//! test in question has its result.
+//! Such experiments differ only in their last holds, or in their late lines. The engine learns of those just
+//! before they matter, and is saved there, so the journal lets the next experiment continue from that
+//! snapshot. The run ends when the test in question has its result.
 
 use ovid_agent::time::Time;
 use ovid_cluster::{FOREVER, News};

@@ -56,6 +56,11 @@ pub(crate) fn flags(system: &System, case: &Case) -> Vec<String> {
     variation(system, case).map(|(flag, value)| format!("{flag}={value}")).collect()
 }
 
+/// Empty unless the case is a try of a late line.
+pub(crate) fn flags_of_try(system: &System, case: &Case) -> Vec<String> {
+    if case.late_line.is_some() { flags(system, case) } else { Vec::new() }
+}
+
 /// How a case differs from the plain run of its seed, as flags with their values.
 fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str, String)> {
     let attempt = &case.schedule.attempt;

@@ -110,7 +110,9 @@ impl Tester<'_> {
         let stretches = || reading.stretches(&part, |mark| time_of_mark(&cluster, host, mark));
         self.log().durations.add(reading, stretches());
         if self.system.tries_lines {
-            self.log().spans.extend(stretches().map(|it| (it.test.to_owned(), it.from..=it.from + it.length)));
+            self.log()
+                .spans
+                .extend(stretches().map(|it| (it.test.to_owned(), it.from..=it.from + it.length)));
         }
     }
 

@@ -40,7 +40,6 @@ pub(crate) use self::folder::FOLDER;
 pub(crate) use self::rate::Rate;
 pub(crate) use self::saving::shrink_and_save;
 pub(crate) use self::search::search_around;
-pub(crate) use self::source::sources;
 use crate::args::SystemArgs;
 use crate::args::saved::{ALL_ATTEMPTS, Mode};
 use crate::file::System;

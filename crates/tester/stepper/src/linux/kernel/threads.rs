@@ -188,6 +188,8 @@ pub(crate) struct Spin {
     pub(crate) stops: u32,
     /// Whether another thread or a signal may have ended its loop, and it has not gone round since.
     pub(crate) has_news: bool,
+    /// The stack pointer with which the real clock has preempted it.
+    pub(crate) stack: u64,
 }
 
 /// A call that is tried again after the next wake of one side of a channel.

@@ -18,6 +18,7 @@ impl Observer for Observers {
         if parent == child {
             self.debuggers.add_thread(threads.current, slot);
             self.holds.note_thread(parent);
+            self.holds.order_start(threads, slot);
         } else {
             self.holds.inherit_places(parent, child);
             self.probes.inherit(parent, child);

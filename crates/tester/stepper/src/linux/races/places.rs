@@ -163,15 +163,19 @@ impl Places {
     /// Makes places trap anew. Places that do not exist yet are not traced.
     pub(crate) fn set_traced(&mut self, tracee: Tracee, tracing: Option<Tracing>) {
         let is_late = |tracing| matches!(tracing, Some(Tracing::Line { .. }));
-        let mut traced = tracing.map(Traced::new);
+        let mut visits = tracing.map(Traced::new);
         match &mut self.kind {
-            Kind::Compiled(files) => files.iter_mut().for_each(|it| it.set_traced(tracee, traced.as_mut())),
+            Kind::Compiled(files) => files.iter_mut().for_each(|it| it.set_traced(tracee, visits.as_mut())),
             // An interpreter shows no locks, and would have to find the line again.
-            Kind::Interpreted(_) if is_late(tracing) && is_late(self.traced.as_ref().map(|it| it.tracing)) => return,
-            Kind::Interpreted(counters) => counters.set_traced(tracee, traced.is_some()),
+            Kind::Interpreted(_)
+                if is_late(tracing) && is_late(self.traced.as_ref().map(|it| it.tracing)) =>
+            {
+                return;
+            }
+            Kind::Interpreted(counters) => counters.set_traced(tracee, visits.is_some()),
             _ => return,
         }
-        self.traced = traced;
+        self.traced = visits;
     }
 
     pub(crate) fn are_traced(&self) -> bool {

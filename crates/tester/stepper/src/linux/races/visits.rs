@@ -98,8 +98,8 @@ pub(crate) struct Visit {
     pub(super) address: u64,
     /// Whether it counts as the program's own code. A library's gets fewer holds.
     pub(crate) is_own: bool,
-    /// Whether it is in an installed package of Python, which counts as own code for the schedule. While places
-    /// are traced, so is compiled code that the author has not written.
+    /// Whether it is in an installed package of Python, which counts as own code for the schedule. While
+    /// places are traced, so is compiled code that the author has not written.
     pub(crate) is_in_package: bool,
     /// 0 for a rare place. It grows with the square root of the earlier visits.
     pub(super) familiarity: u64,
@@ -115,7 +115,8 @@ pub(crate) struct Visit {
     pub(super) gil: Range<u64>,
     /// How often the thread has woken another one since it was at the place.
     pub(crate) wakes: u8,
-    /// While places are traced: the address of the goroutine, what it does, and which lock or channel it takes.
+    /// While places are traced: the address of the goroutine, what it does, and which lock or channel it
+    /// takes.
     pub(super) goroutine: Option<u64>,
     pub(super) synchronisation: Option<Synchronisation>,
     pub(super) lock: Option<u64>,

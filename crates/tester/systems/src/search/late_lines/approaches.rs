@@ -47,13 +47,16 @@ impl Arrival<'_> {
 /// A trail has only the first visits of each place, so a thread may have done more than it shows.
 pub(super) fn of<'a>(trail: &'a [Sighting], harness: &Harness<'_>) -> Vec<Arrival<'a>> {
     let (mut arrivals, mut actors) = (Vec::new(), SortedMap::<_, Actor<'_>>::new());
-    for sighting in trail.iter().filter(|it| !it.is_during_hold && Harness::is_users(it)) {
+    for sighting in trail.iter().filter(|it| !it.is_during_hold && harness.is_users(it)) {
         let (place, before) = (SourceLine::of(&sighting.place), actors.get(&sighting.actor));
         let is_foreign = |other: SourceLine<'_>| {
-            Harness::package(other) != Harness::package(place) || harness.has(other.file) != harness.has(place.file)
+            Harness::package(other) != Harness::package(place)
+                || harness.has(other.file) != harness.has(place.file)
         };
         let (approach, locks) = match before {
-            Some(it) if sighting.at_ns < it.at_ns + WAIT_NS && is_foreign(it.place) => (Approach::AfterWait, it.locks),
+            Some(it) if sighting.at_ns < it.at_ns + WAIT_NS && is_foreign(it.place) => {
+                (Approach::AfterWait, it.locks)
+            }
             Some(it) if sighting.at_ns < it.at_ns + WAIT_NS => (it.approach, it.locks),
             Some(it) if it.place.function == place.function => (Approach::AfterWait, 0),
             _ => (Approach::Start, 0),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_checkers::history::Validity;
 use ovid_engine::HoldPoint;
-use ovid_search::{Experiment, LateLine, Need, Symptom, progress_bar};
+use ovid_search::{LateLine, Need, Symptom, progress_bar};
 use ovid_shell::symptom_words;
 use ovid_suites::{Durations, TestResult};
 
@@ -75,10 +75,16 @@ impl FailedTry {
 
 impl LateLines<'_> {
     /// Judges each symptom, except those that fail the seeds. Also returns the first failure that counts.
-    pub(crate) fn conclude(&self, args: &SystemArgs, of_seeds: &[&Symptom]) -> anyhow::Result<(Tally, Option<Confirmed>)> {
+    pub(crate) fn conclude(
+        &self,
+        args: &SystemArgs,
+        of_seeds: &[&Symptom],
+    ) -> anyhow::Result<(Tally, Option<Confirmed>)> {
         let mut groups = SortedMap::<_, Vec<_>>::new();
         for failure in &self.failures {
-            groups.entry(&failure.kind).or_default().push(failure);
+            // Different tests often fail with the same general words, such as "assertion failed".
+            let test = (failure.late().is_brief() && !failure.test.has_crashed).then_some(&failure.test.name);
+            groups.entry((&failure.kind, test)).or_default().push(failure);
         }
         groups.retain(|_, group| group.iter().flat_map(|it| &it.symptom).all(|it| !of_seeds.contains(&it)));
         let (mut findings, mut first) = (Vec::new(), None);
@@ -108,13 +114,18 @@ impl LateLines<'_> {
     }
 
     fn rate_of(&self, failure: &FailedTry, group: &[&FailedTry]) -> Rate {
-        let key = |it: &FailedTry| (it.case.selection.tests.clone(), it.late().line.clone(), it.late().longest);
+        let key =
+            |it: &FailedTry| (it.case.selection.tests.clone(), it.late().line.clone(), it.late().longest);
         let failures = group.iter().filter(|it| key(it) == key(failure)).count() as u64;
         Rate { failures, runs: self.candidates_of(failure).record_of(failure.late()).1 }
     }
 
     /// A case with the failure, if that counts. Adds to the `lines` that have produced its symptom.
-    fn case_of_bug(&self, failure: &FailedTry, lines: &mut SortedSet<String>) -> anyhow::Result<Option<Case>> {
+    fn case_of_bug(
+        &self,
+        failure: &FailedTry,
+        lines: &mut SortedSet<String>,
+    ) -> anyhow::Result<Option<Case>> {
         if failure.late().is_brief() || failure.kind == Kind::Report {
             return Ok(Some(failure.case.clone()));
         }
@@ -129,19 +140,38 @@ impl LateLines<'_> {
             }
         }
         let test_of = |run: &Recording| run.evidence.failed_tests().next().and_then(for_experiments);
-        let least = self.session.least_holds(&failure.case, |run| failure.recurs_in(run), test_of, RUNS_MAX)?;
+        let least =
+            self.session.least_holds(&failure.case, |run| failure.recurs_in(run), test_of, RUNS_MAX)?;
         let Some((point, least)) = least.and_then(|it| Some((it.case.hold_point?, it))) else {
             return Ok(has_crashed.then(|| failure.case.clone()));
         };
-        let endless = Case { hold_point: Some(HoldPoint { length: ENDLESS, ..point }), ..least.case.clone() };
-        let Some(Experiment { run, .. }) = self.session.experiments_for_verdict(1).run(&endless)? else {
-            return Ok(None);
+        let mut experiments = self.session.experiments_for_verdict(3);
+        let mut lasting = |length| {
+            let case = Case { hold_point: Some(HoldPoint { length, ..point }), ..least.case.clone() };
+            anyhow::Ok(experiments.run(&case)?.map(|it| it.run))
         };
+        let Some(endless) = lasting(ENDLESS)?.filter(|run| !failure.recurs_in(run)) else { return Ok(None) };
+        if has_crashed {
+            return Ok(Some(least.case));
+        }
         // This trail begins shortly before the hold, so it shows better how the thread has come there.
-        let approach = approaches::of(run.threads.trail(), &self.harness).last().map(|it| it.approach);
-        let is_stale = least.need != Need::Delay && approach.is_some_and(|it| it <= Approach::Start);
-        log::debug!("systems: reduced a try place={} {:?} {approach:?} {:?}", least.place, least.need, run.symptom);
-        Ok((!failure.recurs_in(&run) && (has_crashed || is_stale)).then_some(least.case))
+        let approach = approaches::of(endless.threads.trail(), &self.harness).last().map(|it| it.approach);
+        log::debug!("systems: reduced a try place={} {:?} {approach:?}", least.place, least.need);
+        if least.need == Need::Delay || approach.is_none_or(|it| it > Approach::Start) {
+            return Ok(None);
+        }
+        // A message whose figures grow with the hold measures the lateness, as a count of heartbeats does.
+        let mut headlines = SortedSet::new();
+        for halves in [3, 4] {
+            let Some(run) =
+                lasting(Duration::from_micros((point.length * halves / 2).as_micros().try_into()?))?
+            else {
+                return Ok(None);
+            };
+            let same = FailedTry::of(&run).filter(|it| it.kind == failure.kind);
+            headlines.extend(same.map(|it| it.test.headline().to_owned()));
+        }
+        Ok((headlines.len() < 2).then_some(least.case))
     }
 
     /// Gives the same holds to other lines, and returns the first that produces the symptom too.

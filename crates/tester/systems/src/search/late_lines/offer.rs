@@ -15,22 +15,24 @@ pub(crate) struct Offer {
     pub(super) work: Duration,
     pub(super) host: u32,
     pub(super) tests: SortedSet<Selected>,
+    pub(super) is_python: bool,
 }
 
 impl Offer {
-    /// A seed holds a thread only if another one can run meanwhile, so its holds show where there are threads.
-    /// Tests that run at the same time may race with each other, and are tried together.
+    /// A seed holds a thread only if another one can run meanwhile, so its holds show where there are
+    /// threads. Tests that run at the same time may race with each other, and are tried together.
     pub(crate) fn of(system: &System, run: &Recording) -> Option<Self> {
         let (host, _) = run.threads.last_hold().filter(|_| system.tries_lines)?;
         let holds = run.threads.holds().filter(|it| SourceLine::of(&it.place).line > 0);
         let mut times: Vec<_> = holds.map(|it| Time::from_nanos(it.during_ns.start)).collect();
         times.sort();
+        let is_python = run.threads.holds().any(|it| it.place.contains(".py:"));
         let spans = &run.evidence.spans;
         let can_select = spans.len() > 1 && system.test.suite.as_ref().is_some_and(Suite::is_plain);
         let mut tests = SortedSet::new();
         if !can_select {
             tests.extend((!times.is_empty()).then_some(None));
-            return Some(Self { work: run.work, host, tests });
+            return Some(Self { work: run.work, host, tests, is_python });
         }
         let mut busy_until = Time::ZERO;
         for (test, during) in spans {
@@ -41,6 +43,6 @@ impl Offer {
             }
             busy_until = busy_until.max(*during.end());
         }
-        Some(Self { work: run.work, host, tests })
+        Some(Self { work: run.work, host, tests, is_python })
     }
 }

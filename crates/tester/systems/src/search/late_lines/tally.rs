@@ -87,7 +87,7 @@ impl Finding {
         let others = self.lines.len().saturating_sub(1);
         let others = (others > 0).then(|| format!(" and {}", plural(others, "other line")));
         let test = self.test.name.replace('\n', " ");
-        let headline: String = self.test.headline().trim().chars().take(HEADLINE_CHARS_MAX).collect();
+        let headline: String = self.test.headline().chars().take(HEADLINE_CHARS_MAX).collect();
         let symptom = format!("  {line}{}  {test}: {headline}", others.unwrap_or_default());
         [symptom].into_iter().chain(self.counts.then(|| format!("      {}", self.replay))).collect()
     }

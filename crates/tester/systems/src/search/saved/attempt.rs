@@ -9,7 +9,7 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_cluster::{Kind, SECONDS_MAX};
-use ovid_engine::{Focus, Strategy};
+use ovid_engine::{Focus, Lateness, Strategy};
 use ovid_search::{LateLine, Reseed, Reseeded, Selection};
 
 use super::failure::{Failure, SavedFault};
@@ -59,9 +59,15 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
         let holds = saved.holds.into_iter().chain(base.holds).min();
         return Case { holds, time_limit_s: saved_s, ..saved.clone() };
     }
-    if let Some(late) = &saved.late_line {
-        return late_case(failure, late, number, Case { time_limit_s: saved_s, ..base });
+    match &saved.late_line {
+        Some(late) => late_case(failure, late, number, &Case { time_limit_s: saved_s, ..base }),
+        None => styled_case(session, failure, number, &base, saved_s),
     }
+}
+
+/// `saved_s` is the time limit of the saved run.
+fn styled_case(session: &Session<'_>, failure: &Failure, number: u64, base: &Case, saved_s: u64) -> Case {
+    let saved = &failure.case;
     let (style, turn) = (Style::of(number), (number - 1) / 4);
     let rng = &mut Rng::new(ovid_engine::hash(&(saved.seed, number)));
     let neighbour = |seed, distance| neighbour(session.subject, seed, distance);
@@ -129,14 +135,14 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
     }
 }
 
-/// Another try of the late line, wherever edits have moved it. Every other brief one holds the first visits.
-fn late_case(failure: &Failure, late: &LateLine, number: u64, base: Case) -> Case {
+/// Another try of the late line, wherever edits have moved it. Every other brief one has the saved variant.
+fn late_case(failure: &Failure, late: &LateLine, number: u64, base: &Case) -> Case {
     let saved = &failure.case;
     let late = LateLine {
         line: failure.hold.as_ref().and_then(SavedHold::line_today).unwrap_or_else(|| late.line.clone()),
         longest: late.longest,
         from: Time::ZERO,
-        variant: if late.is_brief() && number % 2 == 1 { 0 } else { number },
+        variant: if late.is_brief() && number % 2 == 1 { late.variant } else { Lateness::RANDOM + number },
     };
     let (path, strategy) = (failure.path.clone(), Strategy::Delays);
     let attempt = Attempt { path, number, base: base.clone(), ends_early: false, strategy, focus: None };
@@ -146,7 +152,7 @@ fn late_case(failure: &Failure, late: &LateLine, number: u64, base: Case) -> Cas
         late_line: Some(late),
         machine: base.machine.or(saved.machine),
         schedule: Schedule { attempt: Some(Arc::new(attempt)), ..Schedule::default() },
-        ..base
+        ..base.clone()
     }
 }
 

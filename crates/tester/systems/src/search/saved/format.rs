@@ -41,7 +41,10 @@ pub(super) fn write(
     let has_machine = failure.case.machine != Machine::first();
     let versions = [
         (5, failure.case.late_line.is_some()),
-        (4, has_machine || failure.case.hold_point.is_some()), (3, is_swept || failure.seeds > 0), (2, !failure.sequel.is_empty())];
+        (4, has_machine || failure.case.hold_point.is_some()),
+        (3, is_swept || failure.seeds > 0),
+        (2, !failure.sequel.is_empty()),
+    ];
     let version = versions.into_iter().find(|&(_, is_needed)| is_needed).map_or(1, |(version, _)| version);
     let mut lines = vec![HEADER.to_owned()];
     if let Some(cause) = cause {

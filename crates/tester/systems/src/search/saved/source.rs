@@ -1,15 +1,13 @@
 //! Follows the line of a hold through edits of its source file.
 
-use std::collections::VecDeque;
-use std::fs;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use ovid_engine::{Focus, SourceLine};
-use ovid_search::Results;
 
 use crate::file::System;
 use crate::file::document;
+use crate::search::project_files;
 
 #[derive(Clone)]
 pub(super) struct SavedHold {
@@ -158,22 +156,10 @@ pub(super) fn read(system: &System, path: &Path) -> Option<Vec<String>> {
     Some([""].into_iter().chain(text.lines()).chain([""]).map(line).collect())
 }
 
-/// The project's files with a name, each as [`read`] gives it.
-pub(crate) fn sources(system: &System, name: &str) -> Vec<Vec<String>> {
-    let project = &system.folders().source;
-    let (mut folders, mut found) = (VecDeque::from([project.clone()]), Vec::new());
-    for _ in 0..FOLDERS_MAX {
-        let Some(folder) = folders.pop_front().filter(|_| !name.is_empty()) else { break };
-        found.extend(read(system, &folder.join(name)));
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-        let visible = entries.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
-        let mut inner: Vec<PathBuf> =
-            visible.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()).collect();
-        inner.retain(|it| !Results::is_store(it));
-        inner.sort();
-        folders.extend(inner);
-    }
-    found
+/// The project's files with a name.
+fn sources(system: &System, name: &str) -> Vec<Vec<String>> {
+    let paths = project_files::of(system).filter(|path| path.file_name().is_some_and(|it| it == name));
+    paths.filter_map(|path| read(system, &path)).collect()
 }
 
 const WEIGHTS: [f64; 3] = [0.2, 0.6, 0.2];
@@ -181,7 +167,6 @@ const SIMILARITY_MIN: f64 = 0.5;
 /// Lines that are so similar are the saved ones even in a function of another name.
 const SIMILARITY_CERTAIN: f64 = 0.75;
 const NEAR_LINES: u64 = 4;
-const FOLDERS_MAX: usize = 5000;
 const LINE_CHARS_MAX: usize = 120;
 
 #[cfg(test)]

@@ -61,7 +61,17 @@ impl Breakpoints {
         let focused = focus.map_or_default(|it| file.places_in(it));
         let spent = (0..focused.len()).collect();
         let (authored_discoveries, other_discoveries) = (0, 0);
-        Self { code, learned, unseen, authored_discoveries, other_discoveries, zones, focused, spent, late: None }
+        Self {
+            code,
+            learned,
+            unseen,
+            authored_discoveries,
+            other_discoveries,
+            zones,
+            focused,
+            spent,
+            late: None,
+        }
     }
 
     pub(super) fn arm_focus(&mut self, tracee: Tracee, random: &Random) {
@@ -81,15 +91,17 @@ impl Breakpoints {
         self.zones.provoke(stop.moment(&self.code, watch), provocation);
     }
 
-    pub(super) fn set_traced(&mut self, tracee: Tracee, traced: Option<&mut Traced>) {
+    pub(super) fn set_traced(&mut self, tracee: Tracee, visits: Option<&mut Traced>) {
         let code = &self.code;
-        let learned = || code.file.places_of(self.learned.clone()).map(|it| code.site(it)).collect::<Vec<_>>();
-        let sites = |places: &SortedMap<u64, Place>| places.values().map(|&it| code.site(it)).collect::<Vec<_>>();
+        let learned =
+            || code.file.places_of(self.learned.clone()).map(|it| code.site(it)).collect::<Vec<_>>();
+        let sites =
+            |places: &SortedMap<u64, Place>| places.values().map(|&it| code.site(it)).collect::<Vec<_>>();
         let earlier = self.late.take();
         if let Some(late) = &earlier {
             Change::Disarm.make_all(tracee, &sites(&late.with_locks));
         }
-        match traced.map(|it| (it.tracing, &mut it.kept)) {
+        match visits.map(|it| (it.tracing, &mut it.kept)) {
             None => Change::Disarm.make_all(tracee, &learned()),
             Some((Tracing::All { .. }, _)) => Change::Arm.make_all(tracee, &learned()),
             Some((Tracing::Line { focus, has_locks }, kept)) => {
@@ -98,7 +110,8 @@ impl Breakpoints {
                     Rc::new(LateSites::new(&code.file, focus))
                 }));
                 kept.extend(sites(&late.of_line).iter().map(|it| it.0));
-                Change::Arm.make_all(tracee, &sites(if has_locks { &late.with_locks } else { &late.of_line }));
+                Change::Arm
+                    .make_all(tracee, &sites(if has_locks { &late.with_locks } else { &late.of_line }));
             }
         }
     }

@@ -272,7 +272,8 @@ impl Counters {
             },
         };
         if let Some(trail) = trail {
-            let is_by_address = !trail.keeps_counter(index, &visit.place) && visit.is_own && visit.address > 0;
+            let is_by_address =
+                !trail.keeps_counter(index, &visit.place) && visit.is_own && visit.address > 0;
             if trail.repeats(if is_by_address { visit.address } else { index }, visit.is_own) {
                 let _ = tracee.write(COUNTERS + 2 * index, &[0, 0]);
             }

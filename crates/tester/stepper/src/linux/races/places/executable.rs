@@ -226,10 +226,12 @@ impl Executable {
         self.functions[function].origin == Origin::Author
     }
 
-    /// Whether an instruction comes from the user's own source. A name does not tell a dependency of C or Rust.
+    /// Whether an instruction comes from the user's own source. A name does not tell a dependency of C or
+    /// Rust.
     pub(super) fn is_users(&self, address: u64) -> bool {
         let is_authored = self.function_at(address).is_some_and(|it| it.origin == Origin::Author);
-        is_authored && (self.go.is_some() || self.source_at(address).is_some_and(|it| elf::is_users_source(it.0)))
+        is_authored
+            && (self.go.is_some() || self.source_at(address).is_some_and(|it| elf::is_users_source(it.0)))
     }
 
     pub(super) fn contains(&self, address: u64) -> bool {
@@ -249,9 +251,9 @@ impl Executable {
         let line = match &self.go {
             Some(table) => table.describe(address),
             // A mangled name adds little to a line.
-            None => self
-                .source_at(address)
-                .map(|(file, line)| describe(file, line.into(), if name.starts_with('_') { "" } else { name })),
+            None => self.source_at(address).map(|(file, line)| {
+                describe(file, line.into(), if name.starts_with('_') { "" } else { name })
+            }),
         };
         line.unwrap_or_else(|| format!("{address:#x} in {}", describe("", 0, name)))
     }

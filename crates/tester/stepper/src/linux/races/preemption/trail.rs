@@ -15,6 +15,8 @@ pub(super) struct Trail {
     stage: Stage,
     /// Set while a line is late. That ends when the trail begins.
     pub(super) late: Option<Late>,
+    /// When the latest new thread begins, if a late line reverses their order.
+    pub(super) start_ns: u64,
     /// The latest time that the current step can reach.
     pub(super) step_end_ns: u64,
     /// How many sightings the stage has had.

@@ -8,6 +8,7 @@ from systems import CHECKOUT, InFolder
 
 DESKS = CHECKOUT / "tests/systems/late"
 ON_DUTY, PANICS = "TestOnlyTheDeskOnDutyIssuesTickets", "TestNoDeskPanics"
+# The wait outlasts the holds of a seed. It ends within that of a try, even if its timer is 2 ms late.
 RECEIPT = """import queue, threading, unittest
 class Shop(unittest.TestCase):
     def test_an_order_is_booked_when_it_has_its_receipt(self):
@@ -17,7 +18,7 @@ class Shop(unittest.TestCase):
             booked.append(str("order"))
         threading.Thread(target=serve).start()
         receipts.get()
-        threading.Event().wait(0.003)
+        threading.Event().wait(0.0015)
         self.assertEqual(booked, ["order"])
     def test_without_threads(self):
         pass

@@ -77,7 +77,9 @@ impl Work {
 
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 pub(crate) mod stops {
-    use super::{CALLS, IS_INTERRUPTED, KINDS, Work, add};
+    use std::sync::atomic::Ordering::Relaxed;
+
+    use super::{CALLS, COUNTS, IS_INTERRUPTED, KINDS, Work, add};
 
     /// Counts the stop that `waitpid` has reported with `status`.
     pub(crate) fn count(status: libc::c_int) {
@@ -95,6 +97,16 @@ pub(crate) mod stops {
         IS_INTERRUPTED.set(work == Work::WatchdogStop);
         work.count();
         Work::Waitpid.count();
+    }
+
+    /// Says that the last stop was at a trap in the program's code. It would have come without an
+    /// interruption too, so it ends one.
+    pub(crate) fn note_trap_in_code() {
+        if IS_INTERRUPTED.replace(false) {
+            let _ = COUNTS.try_with(|counts| counts[Work::WatchdogStop as usize].fetch_sub(1, Relaxed));
+            Work::TrapStop.count();
+            Work::Waitpid.count();
+        }
     }
 
     /// Leaves out the tracer's calls for a task that the real clock has started.

@@ -222,6 +222,7 @@ impl Stepper {
     fn handle_trap(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Result<Option<Turn>, TraceError> {
         let Some(turn) = self.on_trap(tracee)? else { return Ok(self.trapped(tracee, pursuit)) };
         pursuit.abandon_probe();
+        work::stops::note_trap_in_code();
         Ok(Some(turn))
     }
 
